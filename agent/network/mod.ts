@@ -238,8 +238,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     async followAddresses(addresses) {
       stack.use(await subnets.follow({ membership, events: cluster.events }));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
-      // Disposal freezes the kernel's forwarding rules. It must happen before the node leaves the cluster,
-      // which would otherwise remove the rules for the ports of other nodes' workloads.
+      // Disposing `ports` freezes the kernel's forwarding rules. That must happen before the node leaves the
+      // cluster, because leaving would otherwise remove the rules for the ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
       stack.defer(addresses.listen(() => memberAddresses.addressesChanged()));

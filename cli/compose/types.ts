@@ -81,8 +81,8 @@ export interface ComposeApplication {
   ownIfNew: readonly ExternalAccess[];
   /**
    * The application and its volumes, networks and secrets, if the application is named after the project
-   * directory. Using them needs the user's consent only if a workload could have renamed the directory, and
-   * so chosen the name.
+   * directory. The user must consent to their use only if a workload could have renamed that directory, and
+   * thereby chosen which application is meant.
    */
   ownByDirectory: readonly ExternalAccess[];
   /**

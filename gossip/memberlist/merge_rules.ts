@@ -232,8 +232,8 @@ export class MergeRules {
     const { config, self, delegate, counters } = this.#ctx;
     const isOwnPast = node === self && aliveRecord.incarnation < self.incarnation &&
       this.#former.some((former) => former.equals(aliveRecord.addr, aliveRecord.port));
-    // The message names one of this node's own former addresses. Do not verify it by ping, because this node
-    // itself would respond if the machine still has that address, as with 127.0.0.1.
+    // The message names one of this node's own former addresses. Do not ping that address to verify the
+    // message. If the machine still has the address, as with 127.0.0.1, this node would answer its own ping.
     if (isOwnPast) return this.#disown(aliveRecord);
     const conflict = () => {
       counters.conflicts++;

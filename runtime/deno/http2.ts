@@ -24,7 +24,10 @@ export function deferCalls(prototype: NativeSession): void {
   const { receive, getOutgoingChunk, destroy } = prototype;
   /** Sessions that are receiving or sending. */
   const busy = new WeakSet<NativeSession>();
-  /** Deferred calls of `destroy`. */
+  /**
+   * For each HTTP/2 session, a call of `destroy` that is postponed until the session has finished receiving
+   * or sending.
+   */
   const ended = new WeakMap<NativeSession, () => void>();
   const run = <T>(session: NativeSession, action: () => T): T => {
     busy.add(session);

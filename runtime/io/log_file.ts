@@ -392,7 +392,7 @@ export class LogTimes {
     return (await this.#load()).marks;
   }
 
-  /** Deletes all marks. */
+  /** Deletes all of the log's time marks, from which the timestamps of its lines are derived. */
   async clear(): Promise<void> {
     this.#state = undefined;
     await Deno.remove(this.path).catch(ignoreMissing);

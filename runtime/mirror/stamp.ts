@@ -76,7 +76,7 @@ export function hasReached(stamp: Stamp | undefined, baseline: Stamp | undefined
   return stamp !== undefined && stamp.mountId === baseline?.mountId && stamp.counter >= baseline.counter;
 }
 
-/** Reports whether two stamps are present and equal. */
+/** Reports whether both version stamps of a volume's data are defined and equal. */
 export function isSameStamp(a: Stamp | undefined, b: Stamp | undefined): boolean {
   return hasReached(a, b) && hasReached(b, a);
 }

@@ -97,8 +97,8 @@ export class Instances {
     const known = this.#known.get(nodeId) ?? (host === address.host ? { admitted: id } : {});
     this.#known.set(nodeId, known);
     if (known.admitted === id) {
-      // Repeat the clone check in the background. If this node cannot call the caller back, its calls are
-      // then delayed only by the first check.
+      // If it is time to check again that the caller is not a clone, do so in the background. The check calls
+      // the node back, and can be slow if that fails. This way only the first check delays the node's calls.
       if ((known.recheckAtMs ?? Infinity) <= nowMs()) void this.#challenge(instance, known);
       return false;
     }

@@ -64,7 +64,7 @@ export class SubnetRecords {
     if (this.pool?.cidr !== cidr) await this.#write(POOL_KEY, { cidr, sinceMs });
   }
 
-  /** Stores the claim of a node, unless it is stored already. */
+  /** Stores a node's claim to its subnets, unless it is stored already. */
   async put(nodeId: string, claim: Claim): Promise<void> {
     const key = SUBNET_PREFIX + nodeId;
     const stored = this.#read(key);
@@ -156,7 +156,7 @@ export function claimMessage({ cidr, sinceMs, virtualNetwork, further }: Claim):
   });
 }
 
-/** Validates a claim from another node. Throws `invalid`. */
+/** Validates another node's claim to its subnets. Throws `invalid`. */
 export function parseClaim(record: SubnetRecord): Claim {
   const parse = ({ cidr, sinceMs }: SubnetRecord) => ({
     cidr: parseSubnet(cidr).cidr,

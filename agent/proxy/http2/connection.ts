@@ -204,7 +204,7 @@ export class Http2Connection implements Connection, Watched {
     });
     this.#streams.add(stream);
     this.deadlineMs = Infinity;
-    const response = stream.respond(); // Call this before `#count`, which charges the stream to the workload that routing has found.
+    const response = stream.respond(); // Route the request before calling `#count`, which counts the stream against the workload that the routing has found.
     this.#count();
     return response;
   }

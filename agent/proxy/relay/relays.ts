@@ -32,7 +32,7 @@ const RETRY_MS = 100;
 export interface Ends {
   /** IP address of the client. */
   address: string;
-  /** Returns the current destination. */
+  /** Returns the workloads to which the connection can currently be relayed. */
   find: () => Destination;
 }
 

@@ -143,7 +143,7 @@ export class AppCopies {
       const registers = this.#registers(names.filter((name) => used.includes(name)));
       const due = registers.find((register) => {
         const { wanted, requested, requestedMin } = register.mirroring ?? PLAIN;
-        // Do not reduce a volume's number of copies ahead of the rollout, because the deployment may still
+        // Do not reduce a volume's number of copies before the rollout, because the deployment may still
         // fail.
         if (copies > 0 && copies < wanted) return false;
         return (!hasImage(register) && (snapshots || (copies > 1 && copies !== requested))) ||

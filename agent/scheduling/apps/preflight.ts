@@ -181,7 +181,7 @@ export class Preflight {
         ...each,
         nodeIds: each.nodeIds.filter((id) => freeCapacities.has(id)),
       }));
-      // Plan to reuse the capacity of old replicas only after all nodes were asked. Until then, a node that
+      // Plan to stop old replicas for their capacity only after all nodes were asked. Until then, a node that
       // was not asked yet may have capacity for all new replicas.
       const predecessors = unasked.length > 0
         ? []

@@ -74,8 +74,8 @@ export async function changeOf(
   application: string,
   { apps, locks }: Pick<HomeServiceOptions, "apps" | "locks">,
 ): Promise<string | undefined> {
-  // Take the application's locks only to test whether they are free. Holding them during a long move would
-  // block all deploys.
+  // Take the application's locks only to test whether they are free, and release them at once. Holding them
+  // during a long move would block all deployments.
   for (const key of [`app/${application}`, `app-copy/${application}`]) {
     const lock = await locks.take(key, "its failback to its home node");
     if (lock.kind === "held") return "its deploy or restore has finished";

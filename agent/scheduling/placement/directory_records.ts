@@ -37,9 +37,9 @@ export interface DirectoryRecordsOptions {
  */
 export interface RecordedUse {
   /**
-   * Call this after the workload has started. Deletes the records that its directories are on other nodes.
-   * They are kept if the request named this node explicitly, because a failed update must then be able to
-   * return to the former node.
+   * Call this after the workload has started. Deletes the records that say that its host directories are on
+   * other nodes. Keeps those records if the request named this node explicitly, because a failed update must
+   * then be able to return to the former node.
    */
   confirm(): Promise<void>;
   /**

@@ -353,8 +353,8 @@ export class LocalNode {
   async checkReplacement(request: VmSpawnRequest, signal: AbortSignal): Promise<void> {
     const { manager, images, nodeId, nodeName } = this.#options;
     if (this.isCordoned || ![undefined, nodeId, nodeName].includes(namedNode(request))) return;
-    // Check the runtime only if the successor has data. Without data, it can go to another node that has the
-    // runtime.
+    // Require the new replica's runtime on this node only if the replica has data. Without data, it can start
+    // on another node that has the runtime.
     await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
       const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
       throw new RuntimeError("precondition", message, { cause });

@@ -159,8 +159,9 @@ interface Load {
 }
 
 /**
- * Ranks the nodes for the placement of one workload. Selects the nodes to {@linkcode ask} for an offer, collects their responses,
- * and reports when enough have arrived. Then returns the nodes to try, in order of preference.
+ * Ranks the nodes for the placement of one workload. Selects the nodes to {@linkcode ask} whether they can
+ * run it, collects their responses, and reports when enough have arrived. Then returns the nodes to try, in
+ * order of preference.
  */
 export class OfferRanking {
   readonly #options: OfferRankingOptions;
@@ -185,9 +186,9 @@ export class OfferRanking {
   }
 
   /**
-   * Returns the next nodes to query for an offer, and records them as queried. The first call returns the few
-   * best according to gossip. Later calls return further nodes, and more of them if there is no offer yet.
-   * Returns an empty array once all eligible nodes have been queried.
+   * Returns the next nodes to ask whether they can run the workload, and records them as asked. The first
+   * call returns the few best according to gossip. Later calls return further nodes, and more of them if no
+   * node has offered to run it yet. Returns an empty array once all eligible nodes have been asked.
    */
   ask(): string[] {
     const left = this.#unasked();

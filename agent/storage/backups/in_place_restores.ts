@@ -314,8 +314,8 @@ export class InPlaceRestores implements AsyncDisposable {
 }
 
 /**
- * Extracts from the reports of all primaries their offers to switch a volume to its restored data. Throws
- * `invalid` for a malformed offer.
+ * Extracts from the reports of all primaries in a restore their consent to switch each volume to its restored
+ * data. Throws `invalid` if one is malformed.
  */
 function offersIn(reports: readonly JointReport[]): Offer[] {
   return reports.flatMap(({ offers }) => offers.map(plain)).map(({ register, ...offer }) => {

@@ -104,7 +104,10 @@ const MAX_SOURCES = 4;
 export class Fetchers {
   readonly #images = new Map<string, string[]>();
 
-  /** Adds a node to an image's distribution tree, unless the tree already contains it. Returns the node's {@linkcode sources}. */
+  /**
+   * Adds a node to the tree along which the nodes pass an image to each other, unless it is already in the
+   * tree. Returns the nodes from which it can download the image; see {@linkcode sources}.
+   */
   start(image: string, nodeId: string): string[] {
     const nodes = this.#images.get(image) ?? [];
     // Reinserted at the end, so that the first entry is the least recently used one.

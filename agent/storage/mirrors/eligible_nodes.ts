@@ -48,7 +48,7 @@ export interface GroupEligibility {
 
 /** What is known about one node's ability to run a group. The times are monotonic, in milliseconds. */
 interface Answer {
-  /** The node's latest answer. Absent if it did not respond. */
+  /** The node's latest answer to whether it could run the workloads. Absent if it did not respond. */
   eligible?: EligibilityAnswer;
   askedMs: number;
   /** When the node began to answer that it cannot run the workloads. Absent if its answer is that it can. */
@@ -131,9 +131,9 @@ export class EligibleNodes {
   }
 
   /**
-   * Returns a candidate for a mirror, updated with the node's latest answer on whether it could run the
-   * group's workloads. An outdated answer is ignored if the node has no mirror yet, so that the node counts
-   * as eligible again.
+   * Returns a candidate node for a mirror, updated with the node's latest answer to whether it could run the
+   * group's workloads. If that answer is outdated and the node has no mirror yet, the node counts as eligible
+   * again.
    */
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
     const { id } = candidate;

@@ -235,8 +235,9 @@ export class HeldVolume {
   async open(options?: { isPromoted: boolean }): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
-    // A restore leaves a plain directory if the node could not store a disk image. That directory has no
-    // mirrors, so if `min_copies` is above 1, no process may use it before it is converted.
+    // A restore creates a plain directory if the node cannot store a disk image. A plain directory has no
+    // mirrors. So if `min_copies` is above 1, no process may use the volume until it is converted to a disk
+    // image.
     const needsMirrors = () => minCopiesOf(mount.value) > 1 && !hasImage(mount.value);
     if (needsMirrors()) await this.conversions.convertUnused();
     if (needsMirrors()) {

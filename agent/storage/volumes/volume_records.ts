@@ -40,7 +40,7 @@ export class VolumeRecords {
     this.homes = new HomeNodeRecords(options);
   }
 
-  /** Returns the latest known value of a volume's register; undefined for an unknown id. */
+  /** Returns the latest known replicated state of a volume; undefined for an unknown id. */
   get(id: string): Register | undefined {
     const [published, own] = [this.published(id), this.#options.votes.get(id)?.chosen];
     return published === undefined || (own !== undefined && compareValues(own, published) > 0)

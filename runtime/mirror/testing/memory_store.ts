@@ -123,8 +123,8 @@ export class MemoryCopy implements BlockCopy {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
-    // Keep the previous in-memory image under another key. Its file may have been renamed to preserve
-    // diverged data, and then still refers to it.
+    // Keep the previous in-memory disk image under another key. The file that refers to it may still exist
+    // under another name, which preserves diverged data.
     if (this.#images.has(this.#key)) this.#images.set(`${this.#key}-${this.#images.size}`, this.image);
     this.image = new MemoryImage(sizeBytes);
     await writeAtomically(this.path, this.#key);

@@ -43,7 +43,10 @@ export class Ipv6Listeners {
 
   constructor(private readonly find: FindListeners) {}
 
-  /** Replaces the list of servers to check. New servers are due for a check at once. */
+  /**
+   * Replaces the list of workload ports that are checked for an IPv6 listener. New ports are due for a check
+   * at once.
+   */
   watch(servers: readonly Server[], nowMs: number): void {
     this.#known = new Map(servers.map((server) => [
       keyOf(server),

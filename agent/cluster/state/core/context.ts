@@ -285,9 +285,9 @@ export class CoreContext {
 
   /**
    * Returns whether this node should keep waiting after startup, because a member that it has not seen yet
-   * may run instances that no live node knows about. There is no need to wait if a live node publishes that
-   * it reaches a majority (`Rank.MAJORITY`): that node has either finished its own wait or has been running
-   * for a while, so it knows of all instances.
+   * may run workload instances that no live node knows about. There is no need to wait if a live node
+   * publishes that it reaches a majority (`Rank.MAJORITY`). Such a node has either finished its own wait or
+   * has been running for a while, so it knows of all instances.
    */
   #awaitsMembers(): boolean {
     const { table, requests, selfId } = this;

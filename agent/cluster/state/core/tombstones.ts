@@ -101,9 +101,10 @@ export class Tombstones {
   }
 
   /**
-   * Keeps a workload's current or future tombstone longer, because a node with an instance of it was removed
-   * from the membership and may come back. Returns whether a tombstone exists. The local node stops
-   * publishing the tombstone, but republishes it with a new time if the instance reappears.
+   * Keeps a workload's tombstone for longer than usual, even if it is created only later. This is needed if a
+   * node with an instance of the workload was removed from the membership and may come back. Returns whether
+   * a tombstone exists now. This node stops publishing the tombstone, but publishes it again with a new time
+   * if the instance reappears.
    */
   miss(id: string): boolean {
     this.expectReturn(id);

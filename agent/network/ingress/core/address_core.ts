@@ -133,8 +133,8 @@ export class AddressCore {
 
   assignFailed(nowMs: number, problem: string): void {
     this.#failure = { problem, untilMs: nowMs + ASSIGN_RETRY_MS };
-    // Withdraws this node's claim to the address immediately. The claim has a higher election term, so a
-    // working owner would otherwise give up the address.
+    // The floating address could not be assigned, so withdraw this node's claim to it immediately. The claim
+    // has a higher election term, and would otherwise make the current owner give up a working address.
     this.#standing = { ...this.#standing, term: undefined };
   }
 
@@ -149,7 +149,10 @@ export class AddressCore {
     this.#router.misses = answer === "silent" ? this.#router.misses + 1 : 0;
   }
 
-  /** Advances the election and returns the effects to perform. Call this every {@linkcode TICK_MS}. */
+  /**
+   * Advances the election of the floating address's owner, and returns the actions to perform. Call this
+   * every {@linkcode TICK_MS}.
+   */
   tick(nowMs: number, ballot: ElectionInputs, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
     const blocker = "problem" in link ? link.problem : this.#failure?.problem;
@@ -200,7 +203,9 @@ export class AddressCore {
     return effects;
   }
 
-  /** Returns the id of the node whose machine last responded to this node's probes of the address. */
+  /**
+   * Returns the id of the node whose machine last responded to this node's probes of the floating address.
+   */
   #answering({ others }: ElectionInputs): string | undefined {
     return others.find(({ mac }) => mac !== undefined && mac === this.#watch?.mac)?.id;
   }
@@ -359,8 +364,8 @@ function hasMemberAnswered(others: ElectionInputs["others"], answers: readonly s
 }
 
 /**
- * Reports whether this node would own the floating address if its connectivity were better: the current owner
- * is less eligible than this node, but has better connectivity.
+ * Reports whether only poor connectivity keeps this node from owning the floating address. That is the case
+ * if the current owner is otherwise less suitable than this node, but has better connectivity.
  */
 function isPassedOver(reach: Reach, { fitness, others }: ElectionInputs): boolean {
   const holder = holderAmong(others);

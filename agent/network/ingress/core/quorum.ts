@@ -10,10 +10,11 @@ export interface Membership {
 }
 
 /**
- * Reports whether a node may own the ingress. This needs a majority, unless at most two members remain.
+ * Reports whether a node may become the ingress node. This needs a majority, unless at most two members
+ * remain.
  *
- * A node that has not seen a majority since it started also counts the members that it remembers as having
- * left. They may have rejoined and formed a majority without this node.
+ * If the node has not seen a majority since it started, members that it remembers as having left count as
+ * remaining. They may have rejoined, and formed a majority without this node.
  */
 export function hasQuorum({ hasMajority, hadMajority, known, countEnrolled }: Membership): boolean {
   return hasMajority || (known <= 2 && (hadMajority || countEnrolled() <= 2));

@@ -529,8 +529,8 @@ function ownBlocker(
 }
 
 /**
- * Returns the blocker for a workload whose volumes have only one copy. For an application, `copiesAdvice`
- * says how to mirror them.
+ * Returns the reason and the remedy for a workload that cannot fail over because its volumes have only one
+ * copy. For an application, `copiesAdvice` says how to mirror them.
  */
 function noMirror({ request }: WorkloadInfo): Blocker {
   const reason = "its volumes have no mirror";

@@ -36,7 +36,7 @@ export interface VolumePlan {
   isOffsite?: boolean;
   /** Name of the node that received the volume in a move that the lost node did not complete. */
   movedTo?: string;
-  /** The mirror copy that becomes the volume's primary. */
+  /** The mirror from which the volume is recovered. It becomes the volume's primary copy. */
   mirror?: MirrorCopy;
   /** The version stamp that says how recent the data of `mirror` is. Set only if that copy is not in sync. */
   stamp?: Stamp;

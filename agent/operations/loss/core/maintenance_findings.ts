@@ -79,7 +79,8 @@ export function scheduleFindings(
 export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Finding[] {
   const byNode = Map.groupBy(unconfirmed.filter(({ suspended }) => suspended), ({ node }) => node);
   return Array.from(byNode, ([node, items]) => {
-    // List the rarest kinds first, so that a hundred tokens do not hide a single schedule.
+    // List the kinds of records with the fewest items first. The list is truncated, and a hundred tokens must
+    // not crowd out a single schedule.
     const kinds = [...Map.groupBy(items, ({ subject }) => subject.split("/")[0]).values()];
     const names = kinds.sort((a, b) => a.length - b.length).flat().slice(0, MAX_NAMED_ITEMS).map(itemName);
     const more = items.length > names.length ? ` and ${items.length - names.length} more` : "";

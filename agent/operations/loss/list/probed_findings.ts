@@ -67,8 +67,8 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns the cached findings. Drops the findings about any node that has become unreachable, because it
-   * may come back repaired.
+   * Returns the cached results of the last health probes. Drops the results about any node that has become
+   * unreachable, because it may come back repaired.
    */
   current({ nodes }: Snapshot): readonly Finding[] {
     const live = new Set(nodes.values().filter(({ life }) => life === "live").map(({ name }) => name));

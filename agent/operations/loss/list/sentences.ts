@@ -41,8 +41,8 @@ const TOPICS = {
 };
 
 /**
- * Formats one or more similar findings as a sentence without a full stop, such as `node n1 is down`. Also
- * returns the remedy for all of them.
+ * Formats one or more similar results of the health check as a sentence without a full stop, such as `node n1
+ * is down`. Also returns the remedy for all of them.
  */
 export function statementOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
   const [first] = like;

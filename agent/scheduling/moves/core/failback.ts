@@ -21,7 +21,10 @@ export const RETRY_MS = 10_000;
 export const MAX_PLANNED_SHUTDOWNS = 3;
 export const SHUTDOWN_WINDOW_MS = 3_600_000;
 
-/** The state of a group of replicas and volumes, as observed by its home node. */
+/**
+ * The state of a group of replicas and volumes, as seen by the node to which the group fails back (its home
+ * node).
+ */
 export interface GroupObservation {
   isHome: boolean;
   /** Whether an operator has moved the group off its home node. */

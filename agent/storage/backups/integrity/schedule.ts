@@ -6,7 +6,10 @@
 
 /** Number of parts into which a repository's data is divided for verification. One part is read at a time. */
 export const READ_PARTS = 30;
-/** Minimum interval between the verifications of two parts, in milliseconds. */
+/**
+ * A backup repository is verified one part at a time. This is the minimum interval between two parts, in
+ * milliseconds.
+ */
 export const READ_EVERY_MS = 86_400_000;
 
 /** The part of a repository that was verified last, and when, in milliseconds since the epoch. */

@@ -15,7 +15,8 @@ import type { Register } from "../../volumes/core/register.ts";
  */
 export const KEEP_VERDICT_MS = 30_000;
 /**
- * Additional time that an unresponsive mirror gets if the witness finds both nodes healthy, in milliseconds.
+ * Additional time that a volume's primary waits for an unresponsive mirror if a third node (the witness)
+ * finds both of them healthy, in milliseconds.
  */
 export const GRACE_MS = 3_000;
 /**

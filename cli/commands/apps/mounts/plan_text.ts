@@ -47,7 +47,8 @@ export function shownPaths(
       plan.allowances.some(({ source }) => source === mount.source)
     );
   const isFirst = !known.isDeployed || plan.newDirectories.length > 0;
-  // A user who asks for mirrors or backups must confirm any written path that gets neither.
+  // If the user has asked for mirrors or backups, the user must confirm each writable path that cannot have
+  // them.
   const isLeftOut = (row: PathRow) =>
     row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
   const needsConsent = (row: PathRow) =>

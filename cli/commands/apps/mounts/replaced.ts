@@ -101,8 +101,8 @@ export function staleMountsOf({ workload, replacedMounts }: InspectResponse): St
 }
 
 /**
- * Throws {@linkcode CommandError} if restarting a service would give it the directory beneath a file system
- * that is no longer mounted.
+ * Throws {@linkcode CommandError} if a service uses files on a file system that is no longer mounted. A
+ * restart would give the service the underlying directory instead.
  */
 export function requireMounted(
   stale: readonly StaleMount[],

@@ -29,8 +29,8 @@ type Command = Pick<Deployment, "project" | "known" | "action" | "api" | "io"> &
 };
 
 /**
- * Changes a project so that it mounts a share wherever an external volume is one. Throws `CommandError` if
- * `shared_folders` lists an external volume that is not a share.
+ * Changes a project so that its services mount the network share directly wherever an external volume is such
+ * a share. Throws `CommandError` if `shared_folders` lists an external volume that is not a share.
  */
 export async function mountExternalShares(command: Command): Promise<void> {
   const { project, project: { application: { services } }, action } = command;

@@ -66,8 +66,8 @@ async function discard(
         timeoutMs: 0,
       })
     ) {
-      // Record in the journal again that the application existed, because the agent may have stored it only
-      // after the check above.
+      // The agent has begun the removal, so the application existed. Record that in the undo journal now,
+      // because the agent may have stored the application only after the check above.
       if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);
