@@ -107,11 +107,12 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
   });
 
   await step("the question covers a read-only mount of /, but not a writable one", async () => {
-    const exporter = (mount: string) => project("metrics", { exporter: { volumes: [mount] } });
+    const exporter = (mount: string) =>
+      project("metrics", { exporter: { volumes: [mount, "./data:/data"] } });
     assert.match(await cli(`up ${exporter("/:/host")} --yes`, { code: 1 }), /node allow \//);
     assert.match(
       await cli(`up ${exporter("/:/host:ro")} --dry-run`),
-      /^! .* the cluster's keys and secrets/m,
+      /^! \/ +exporter +ro [^]*^! .* the cluster's keys and secrets/m,
     );
   });
 

@@ -62,7 +62,9 @@ export function shownPaths(
     mounts: all.flatMap(({ mounts }) => mounts),
   }));
   return rows.map((row) => {
-    const { kind, path, facts, isReadOnly, hasCopy, obstacle } = row;
+    const { kind, path, facts, hasCopy, obstacle } = row;
+    // `row.isReadOnly` is false if a service writes anywhere below the path, which would make `/:ro` look writable.
+    const isReadOnly = facts === undefined ? row.mounts.every((each) => each.isReadOnly) : row.isReadOnly;
     const size = facts?.type === "file" || facts?.type === "folder" ? sizeOf(facts.realPath) : undefined;
     const realPath = facts?.realPath ?? accessesOf(row)[0]?.targets?.[0];
     return {
