@@ -65,7 +65,8 @@ async function compare(test: Deno.TestContext, version: string): Promise<void> {
   await n1.load(await traefikImage(version), "test/traefik:1");
   await docker.ok("compose", "--file", file, "up", "--detach");
   await using _traefik = await startTraefik(docker, version);
-  await n1.ok("deploy", "--yes", "-f", file, "--profile", "proxy");
+  const { code, err } = await n1.cli(["deploy", "--yes", "-f", file, "--profile", "proxy"]);
+  assert.equal(code, 0, err + await cluster.logs());
   const ask = (proxy: number, ...request: string[]) => curl(hosts[CLIENT], TestLan.address(proxy), request);
   const untilServed = async (proxy: number) => {
     for (const url of ["bare.test/", "front.test/", "front.test/api", "cart.test/"]) {

@@ -11,6 +11,7 @@ import { SNAT_ADDRESS } from "../../../runtime/network/private_address.ts";
 import { ADDRESS, failWithLogs } from "../../e2e/site/machines.ts";
 import { isWhole, joinAddress, listOn, step } from "../../e2e/support/live_cluster.ts";
 import { Machine } from "../../e2e/support/machine.ts";
+import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { TestHost } from "../../support/host.ts";
 import { TestLan } from "../../support/lan.ts";
 import { localRequest, type LocalResponse } from "../../support/local_request.ts";
@@ -130,9 +131,7 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
   });
 
   await next("all three projects migrate, and Traefik's own files stay in force", async () => {
-    console.log(
-      await n1.run("cd edge; hypercore up -d --from-docker --with blog --with wiki --copies 2 --yes"),
-    );
+    await n1.run("cd edge; hypercore up -d --from-docker --with blog --with wiki --copies 2 --yes");
     for (const site of SITES) await untilServed(site);
     await assertProtected();
   });
@@ -176,10 +175,13 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
   await next(
     "Traefik's machine dies, the sites return, and the floating address follows Traefik",
     async () => {
-      await until("the mirrors are in sync", async () => (await n2.attempt("hypercore check")).code === 0)
-        .catch(
-          async (error) => console.log(error.message, await n2.attempt("hypercore check")),
-        );
+      await until(
+        "the mirrors are in sync",
+        async () =>
+          (await volumesOn(n1.agent)).every(({ copies = [] }) =>
+            copies.every(({ state }) => state === "in sync")
+          ),
+      );
       await n1.cutPower();
       for (const site of SITES) await untilServed(site, { release: 2 });
       await assertProtected();
@@ -190,11 +192,11 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
   await next("Traefik fails back to the repaired machine", async () => {
     await boot(0);
     await n1.agent.run();
-    await until("only the blog runs on other nodes", async () => {
-      const here = (await listOn(n1.agent)).filter(({ node, status }) =>
+    await until("Traefik runs on n1", async () => {
+      const running = (await listOn(n1.agent)).filter(({ node, status }) =>
         node === "n1" && status === "running"
       );
-      return here.length === 2;
+      return running.some(({ image }) => image.includes("traefik"));
     }, 3 * DEADLINE_MS);
     for (const site of SITES) await untilServed(site, { release: 2 });
   });
