@@ -205,8 +205,10 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
     const { code, out, err } = await n1.attempt("cd edge; hypercore down --to-docker --with wiki --yes");
     assert.match(out + err, /"blog" stays in the cluster, .* routes of "blog": .*Host\(`news.test`\)/);
     assert.notEqual(code, 0);
-    await n1.run(`(cd edge; hypercore down --to-docker --with wiki --with /srv/blog --yes)
-      for name in edge blog wiki; do (cd $name; docker compose up -d); done`);
+    await n1.run(
+      `(cd edge; hypercore down --to-docker --with wiki --with /srv/blog --yes --grant network:edge)
+      for name in edge blog wiki; do (cd $name; docker compose up -d); done`,
+    );
     const address = TestLan.address(0);
     for (const site of ["news", "wiki"]) await untilServed(site, { release: 2, address });
     await assertProtected(address);
