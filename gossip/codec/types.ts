@@ -76,7 +76,7 @@ export interface Alive {
 /** Entry of a node in a push/pull. */
 export interface PushPullNode extends Alive {
   readonly state: NodeState;
-  /** The encoded entry, if cached. */
+  /** This node entry in its encoded push/pull form, if that is cached. */
   readonly stateEntry?: Uint8Array;
 }
 

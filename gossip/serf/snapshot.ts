@@ -141,8 +141,8 @@ export class SnapshotLog {
     for (const [name, address] of this.#alive) text += `alive: ${name} ${address}\n`;
     text +=
       `clock: ${this.#clocks.member}\nevent-clock: ${this.#clocks.event}\nquery-clock: ${this.#clocks.query}\n`;
-    // The members stay in the snapshot even after a leave, because a node with `rejoinAfterLeave` needs them
-    // after its restart.
+    // Record a leave in addition to the members, rather than in their place, because a node with
+    // `rejoinAfterLeave` needs the members after its restart.
     if (this.#hasLeft) text += "leave\n";
     this.#bytes = text.length;
     return text;

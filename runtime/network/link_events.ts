@@ -51,8 +51,9 @@ export type LinkEvent =
   | { kind: "forwarding" };
 
 /**
- * Receives the harmful changes of interfaces, addresses, routes and routing rules in this process's network namespace. The constructor throws
- * RuntimeError `precondition` if the kernel or the C library does not support this.
+ * Receives the kernel's notifications about changes of interfaces, addresses, routes and routing rules that
+ * can break container networking. The constructor throws RuntimeError `precondition` if the kernel or the C
+ * library does not support this.
  */
 export class LinkEvents implements Disposable {
   readonly #socket = new NetlinkSocket("interfaces", {

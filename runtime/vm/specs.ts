@@ -132,8 +132,9 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
           mount(dirname(VMM_PATHS.key), "ramfs", "nodev,mode=700"),
         ]
         : [],
-      // Mount the sources at fixed paths, and let only the guest resolve the real mount points. Otherwise, a
-      // symbolic link in the image could put a volume over the VMM's files.
+      // Mount the bind mounts' sources at fixed paths in the VMM's container, and leave it to the guest to
+      // mount them at their real targets. Otherwise a symbolic link in the image could redirect a mount over
+      // the VMM's own files.
       ...spec.mounts.flatMap((each, index) =>
         each.type === "bind" ? [{ ...each, destination: sharedPath(index) }] : []
       ),

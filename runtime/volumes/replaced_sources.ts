@@ -98,7 +98,8 @@ export function oldSourceOf(
 ): OldSource | undefined {
   const around = node.filter(({ path }) => isWithin(source, path));
   const present = visibleMount(source, node);
-  // An idle automount is not a replacement, because it is mounted again at the next access.
+  // Do not report the source as replaced if it is on an automount that is currently idle, because the next
+  // access mounts it again.
   if (present === undefined || present.type === "autofs") return undefined;
   const shows = (own: HostMount, mount: HostMount) =>
     own.device === mount.device && own.root === rootOf(source, mount);

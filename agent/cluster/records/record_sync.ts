@@ -170,10 +170,11 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * If the first sync of records is still outstanding (see {@linkcode isBehind}), tries to complete it now.
+   * Fetches the missing cluster records now, if this node has never completed a sync and another member has
+   * different records (see {@linkcode isBehind}).
    *
-   * This can be needed long after startup. A node that has received every record by gossip has never had to
-   * sync, so it counts as behind for a moment when it first sees a member with different records.
+   * This can happen long after startup, because a node that has received every record by gossip has never
+   * needed a sync.
    */
   async catchUpIfBehind(): Promise<void> {
     if (this.isBehind) await this.catchUpAll(this.#plan.latest!);

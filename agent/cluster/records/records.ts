@@ -318,9 +318,9 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Re-signs a record with this node as the writer, unless the record has changed in the meantime. Without
-   * `revokedWriter`, the record then counts as confirmed. Throws `unavailable` if this node lacks the sealing
-   * key.
+   * Re-signs a cluster record with this node as the writer, unless the record has changed in the meantime. If
+   * `revokedWriter` is given, the record still awaits an operator's review; otherwise it counts as confirmed.
+   * Throws `unavailable` if this node lacks the key to decrypt the record.
    */
   async signAgain(record: SignedRecord, { revokedWriter = "" } = {}): Promise<void> {
     const value = record.value && this.open(record);

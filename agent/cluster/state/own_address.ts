@@ -30,7 +30,10 @@ export interface MachineNetwork {
 
 /** What a node knows about its own address at startup. */
 export interface AddressHistory {
-  /** The address that was last confirmed by a join; see {@linkcode OwnAddress.proven}. */
+  /**
+   * The address through which this node last joined the cluster successfully; see {@linkcode
+   * OwnAddress.proven}.
+   */
   proven?: InterfaceAddress;
   /** Whether the node is the only member, and will learn its address from the first node that joins. */
   isAlone?: boolean;

@@ -152,9 +152,9 @@ export class NodeTunnel implements Feature {
   }
 
   /**
-   * Reports whether a node is cut off from the tunnel: either it cannot be a peer, or it is not live and its
-   * machine does not answer probes. If the machine has answered since the node's agent went down, several
-   * probes in a row must be lost.
+   * Reports whether a node cannot be reached through the tunnel. That is so if it cannot be configured as a
+   * tunnel peer, or if it is not live and its machine does not answer probes. If the machine has answered
+   * since the node's agent went down, several probes in a row must be lost.
    */
   isCutOff(nodeId: string): boolean {
     return this.#blockers.has(nodeId) || this.#paths.isDead(nodeId);

@@ -198,8 +198,8 @@ export class ProxyClient implements Proxy {
   };
 
   /**
-   * Updates the name table without waiting for `commit`, because each part of the table is complete in
-   * itself, and containers that start meanwhile need DNS.
+   * Updates the proxy's DNS name table at once, whereas other settings are held back until `commit`.
+   * Containers that start in the meantime need DNS, and each part of the table is usable without the others.
    */
   readonly setNames: Proxy["setNames"] = async (change) => {
     Object.assign(this.#state.names, change);

@@ -18,9 +18,9 @@ interface Claim<T = Target> {
 }
 
 /**
- * Priority of each kind of name that can be the first label of a host name: a workload's id, its name, a
- * service's name, or the name of a standby service. The lowest number wins a conflict. A workload on an
- * unreachable node has the listed number plus one.
+ * Priorities for resolving conflicts over the first label of a host name. The label can be a workload's id, a
+ * workload's name (`alias`), a service's name, or the name of a standby service. The lowest number wins. For
+ * a workload on an unreachable node, the number is increased by one.
  */
 const LABEL = { id: 0, alias: 2, service: 4, standby: 5 };
 /**

@@ -51,7 +51,7 @@ export class Selection {
   /** The requested names that refer to applications, services or replicas. */
   readonly #groups: string[] = [];
   /**
-   * The ids that each selected application had when the call began, by application name. See
+   * The unique ids of each selected application as of the start of the log request, by application name. See
    * `AppStore.idsOf`.
    */
   readonly #applications = new Map<string, readonly string[]>();

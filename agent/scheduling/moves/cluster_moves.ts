@@ -481,7 +481,7 @@ export class ClusterMoves {
         const { workload, isLive } = instance;
         if (!isLive) return "the node is unreachable";
         if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
-        // A job can complete before its first health check.
+        // Count a job that has completed as a success. It can complete before its first health check.
         if (isServing(workload) || workload.status === "completed") return undefined;
         if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
         wasSeen = true;

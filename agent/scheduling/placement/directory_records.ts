@@ -17,8 +17,8 @@ const PREFIX = "folder/";
  */
 export const MAX_FORMER_USES = 1_024;
 /**
- * Maximum wait for another placement that is choosing a node for the same owner's directories, in
- * milliseconds.
+ * How long to wait while a concurrent placement chooses the node for the same application's or workload's
+ * host directories, in milliseconds.
  */
 const LOCK_WAIT_MS = 60_000;
 

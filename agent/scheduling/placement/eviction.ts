@@ -96,9 +96,10 @@ export class Evictions {
   }
 
   /**
-   * Stops this node's instance of a workload if its generation is lower than `generation`. Returns whether it
-   * stopped the instance. Throws `precondition` unless the node `remainingNodeId` confirms that it keeps an
-   * instance, which must be serving if the local one is.
+   * Stops this node's instance of a workload if its generation is lower than `generation`, and returns
+   * whether it did. First requires the node `remainingNodeId` to confirm that it has an instance too, and
+   * throws `precondition` otherwise. If the local instance is serving, the remaining one must be serving as
+   * well.
    */
   async evict({ id, generation, remainingNodeId, graceMs, replaced }: Eviction): Promise<boolean> {
     const { core, manager, signal } = this.#options;

@@ -476,8 +476,8 @@ export class OfferRanking {
   }
 
   /**
-   * Returns the weighted policy score of a node that has not made an offer yet, plus the bonus if it is the
-   * predecessor's node.
+   * Estimates how suitable a node is before it has said whether it can run the workload. Returns its weighted
+   * policy score, plus a bonus if it ran the replica that is being replaced.
    */
   #preference(candidate: PlacementCandidate): number {
     return this.#expectedPoints(candidate) + this.#previousNodePoints(candidate);

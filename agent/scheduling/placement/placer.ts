@@ -396,8 +396,8 @@ export class Placer {
   }
 
   /**
-   * Filters out the nodes that would create an empty bind mount directory that already exists on another
-   * eligible node.
+   * Prefers the nodes on which a request's bind mount sources already exist. If an eligible node has them,
+   * filters out the nodes that would create them empty.
    */
   async #withSources(
     request: VmSpawnRequest,

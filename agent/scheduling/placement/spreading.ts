@@ -37,8 +37,8 @@ export interface Spread extends Disposable {
    */
   readonly turn: Promise<void>;
   /**
-   * The offers shared with identical sibling replicas that are being placed at the same time. Replicas with
-   * data never share offers.
+   * The nodes' answers on whether they can run this replica. They are shared with identical replicas of the
+   * service that are being placed at the same time, unless the replicas have data.
    */
   readonly shared: SharedOffers;
   /**

@@ -116,9 +116,9 @@ function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
 }
 
 /**
- * Returns, for each mount, the record of which source holds its data (its guard). Besides the stored records,
- * this derives one for each mount that has none but lies in a project directory whose data is in a volume
- * ({@linkcode seededDirectories}). That covers the mounts of a renamed service, for example.
+ * Returns, for each of an application's mounts, a record of where its data is. Starts with the stored
+ * records. Adds a record for each mount that has none, but whose path is in a directory that was copied into
+ * a volume ({@linkcode seededDirectories}). This applies to the mounts of a renamed service, for example.
  */
 export function guardsOf(directories: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
   const seeded = seededDirectories(directories);

@@ -368,7 +368,8 @@ export class Backups implements AsyncDisposable {
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
-    // A restore or a node revocation during this backup has made another backup due.
+    // If a restore or a node's revocation during this backup calls for another one, clear the workload's
+    // schedule so that it is backed up again soon.
     if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
   }
 

@@ -40,7 +40,7 @@ type Run = Pick<Retention, "volumes" | "isWhole"> & Participant;
  * nodes that take part in a new backup have agreed.
  */
 export interface TimeCorrections {
-  /** The times to correct, oldest first. */
+  /** The backup timestamps that lie in the future and must be corrected, oldest first. */
   future: number[];
   /**
    * The earliest timestamp that the new backup may get. It leaves room to re-date the backups with timestamps

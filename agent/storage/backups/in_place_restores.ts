@@ -235,8 +235,8 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * Stops the workloads, and returns for each volume the offer to switch to the restored data (the prepare
-   * phase of the restore's commit). If that fails, restarts the workloads.
+   * The prepare phase of committing a restore. Stops the workloads, and returns this node's consent to switch
+   * each volume to the restored data. If that fails, restarts the workloads.
    */
   async #offer(replacement: Replacement): Promise<Offer[]> {
     const { replacements } = this.#options;

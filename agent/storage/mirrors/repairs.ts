@@ -132,7 +132,7 @@ export class Repairs {
     this.#mount = mount;
   }
 
-  /** Why the latest repairs failed. Undefined if none did. */
+  /** Why the latest repairs of the volume's mirrors failed. Undefined if none failed. */
   get problem(): string | undefined {
     return Array.from(this.#failures.values(), ({ reason }) => reason).join("; ") || undefined;
   }

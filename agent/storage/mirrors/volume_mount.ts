@@ -656,8 +656,9 @@ export class VolumeMount {
   }
 
   /**
-   * Runs a protocol procedure by performing its effects. `isCleared` means that the witnesses have allowed
-   * dropping the last mirrors. Throws if the procedure returns a reason to wait.
+   * Runs a procedure of the replication protocol, such as a mount, by performing the effects that it yields.
+   * `isCleared` means that other nodes have already agreed that the last mirrors may be dropped. Throws if
+   * the procedure returns a reason why writes must wait.
    */
   async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
     let step = procedure.next();

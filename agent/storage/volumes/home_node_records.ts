@@ -307,7 +307,10 @@ export class HomeNodeRecords {
     await records.put(key, toBinary(HomeRecordSchema, value));
   }
 
-  /** Returns the records of managed directories whose names begin with `prefix`, highest rank first. */
+  /**
+   * Returns the records in which nodes publish their managed directories, for the applications whose names
+   * begin with `prefix`. The strongest claim to be the home node comes first.
+   */
   #ranked(prefix = ""): ManagingNode[] {
     const { records } = this.#options;
     return records.list(PREFIX + prefix).flatMap((record) => {

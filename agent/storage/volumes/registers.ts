@@ -396,7 +396,10 @@ export class Registers {
   }
 }
 
-/** Returns the error for an operation on a volume that needs a majority of its voters. */
+/**
+ * Returns the error for an operation that fails because no majority of the nodes that vote on the volume's
+ * state is reachable.
+ */
 export function noMajority({ name, voters }: Register): RuntimeError {
   const reason = voters.length === 1
     ? "the node that tracks its owner does not respond"

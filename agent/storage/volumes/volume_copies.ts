@@ -388,8 +388,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Reads a copy's register from the reachable voters, once per agent start, because the volume may have been
-   * taken from this node while it was down.
+   * Asks the reachable voters for a volume's replicated state, once per agent start. Another node may have
+   * taken over the volume while this node was down.
    */
   async #askOnce(copy: VolumeCopy | undefined): Promise<void> {
     const { registers } = this.cluster;

@@ -332,8 +332,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
 }
 
 /**
- * Returns the fields of a listed volume that describe its copies. `status` is available only on the volume's
- * primary.
+ * Returns the fields about mirrors for a volume's entry in the volume list. `status` is available only on the
+ * volume's primary node.
  */
 function mirrorFields(
   register: Register | undefined,

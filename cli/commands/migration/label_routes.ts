@@ -21,7 +21,7 @@ export interface LabeledContainer {
 export interface LostRoutes {
   site: string;
   proxy: string;
-  /** The name of the project that does not migrate. Equals either the field `site` or the field `proxy`. */
+  /** Which of the two projects, `site` or `proxy`, does not migrate. Holds that project's name. */
   staying: string;
   /** Traefik's rules or Caddy's site addresses, as the labels give them. */
   routes: string[];

@@ -19,7 +19,10 @@ export const undoMigration: Undo = async (journal, undoing) => {
   return await undoChanges(journal, undoing);
 };
 
-/** Resolves the journal of a migration whose command was killed. */
+/**
+ * Undoes or completes a migration whose command was killed, based on the changes that the command had logged
+ * in its journal.
+ */
 export const recovery: MigrationRecovery = {
   async undo(journal, undoing) {
     if (await mayStillSucceed(journal.changes, undoing.api)) return "rolling out";

@@ -195,8 +195,8 @@ function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   if (TIME_ZONE_FILES.includes(path)) return sendTimeZone(path, { entry, draft });
   if (isBeside(source, { item, path })) {
     const { localMounts, model } = draft.project;
-    // The label is relative to the project directory rather than to the defining file, because included files
-    // in different directories can use the same relative path.
+    // Make the path's display name relative to the project directory, not to the Compose file that defines
+    // it. Included files in different directories can use the same relative path for different files.
     const label = (relative(model.source.folder, path) || ".").replace(/^(?!\.\.?(\/|$))/, "./");
     localMounts.push({
       service: draft.service.name,

@@ -136,7 +136,10 @@ export class Relay {
     this.#probing.abort();
   }
 
-  /** Throws {@linkcode PeerError} if the relay has ended, so that the peer may have missed a write. */
+  /**
+   * Throws {@linkcode PeerError} if the relay daemon has exited, because the mirror to which it forwards
+   * writes may then have missed one.
+   */
   async requireAlive(): Promise<void> {
     // Test whether the relay daemon is alive by connecting to it. Looking for its process is not enough,
     // because a process that is being killed closes its sockets before it exits.

@@ -172,8 +172,9 @@ export class QemuSnapshot implements Snapshot {
   }
 
   /**
-   * Removes the snapshot's mount, daemon and filter. The filter comes last, because the volume's QEMU daemon,
-   * which holds it, does not respond while a write waits for a mirror. Never throws.
+   * Removes the snapshot's mount, its daemon and its copy-before-write filter. The filter comes last, because
+   * it lives in the volume's QEMU daemon, which does not respond while a write waits for a mirror. Never
+   * throws.
    */
   async #remove(): Promise<void> {
     const { front } = this.#parts;

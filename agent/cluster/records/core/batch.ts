@@ -179,9 +179,8 @@ export class Batch {
   }
 
   #set(record: SignedRecord): void {
-    // Apply a range tombstone before appending its own record, so that the record comes after its effects in
-    // the file. If the write is torn, the record is then missing too, and this node fetches and applies it
-    // again.
+    // If the record is a range tombstone, append the deletions that it causes before the record itself. If
+    // the file write is cut short, the record is then missing too, so this node fetches and applies it again.
     const rangeTombstone = RangeTombstone.in(record);
     if (rangeTombstone !== undefined) this.#evict(rangeTombstone);
     const before = this.get(record.key);

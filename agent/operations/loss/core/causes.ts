@@ -67,9 +67,9 @@ export function withCauses(
 }
 
 /**
- * Finds the live nodes whose only problem is a full disk, and returns the topic and subject of the finding
- * about that disk, by node id. Such a node may also report the health condition "disk", because freeing space
- * clears that too.
+ * Finds the live nodes whose only problem is a full disk. Returns, by node id, the topic and subject of the
+ * finding that reports the full disk. A node still qualifies if it reports the fault "disk", because a full
+ * disk causes that fault too.
  */
 function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
   const full = findings.filter(({ topic, status }) =>

@@ -87,8 +87,9 @@ export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): n
 }
 
 /**
- * Returns a group's record after a failed failback. `before` is the record from before that move, which may
- * have brought the group home briefly.
+ * Returns the failback record of a group of replicas and volumes, updated with a failed attempt. `before` is
+ * the record from before that attempt, because the attempt may have briefly marked the group as being on its
+ * home node.
  */
 export function afterFailedMove(before: HomeGroup, failure: string): HomeGroup {
   return { ...before, failures: before.failures + 1, failure };

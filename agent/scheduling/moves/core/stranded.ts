@@ -7,8 +7,8 @@
  */
 
 /**
- * How long the volumes' new primary may take to start a stranded workload before the old node takes the
- * volumes back, in milliseconds.
+ * After an interrupted move, how long the node that has taken over the volumes may take to start the
+ * workload, in milliseconds. After that, the old node takes the volumes back.
  */
 export const TAKE_BACK_MS = 10_000;
 
@@ -28,8 +28,8 @@ export interface StrandedState {
    */
   successor: "none" | "starting" | "started";
   /**
-   * The state of the other workloads on the new primary that are in the same group or mount the same volumes.
-   * They count as starting until their first health check has a result.
+   * How far the other workloads that use the volumes, or move together with this one, have started on the
+   * node that has taken over the volumes. They count as starting until their first health check has a result.
    */
   group: "none" | "starting" | "started";
   /**

@@ -144,8 +144,9 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
     failed.add(failedId);
-    // Drop the failed mirror from the register's in-sync set before trying again, because the failed attempt
-    // may have written to only some of the other mirrors.
+    // Before retrying the mount, mark the failed mirror as out of sync in the volume's replicated state. The
+    // failed attempt may already have written to some of the other mirrors, so the failed mirror may now lack
+    // those writes.
     value = yield* change(keepServing(primary, idsWithout(mirrors, failedId)));
   }
 }

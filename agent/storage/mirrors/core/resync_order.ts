@@ -11,8 +11,8 @@
  */
 const SMALL_BYTES = 4 << 20;
 /**
- * Resyncs ask for permission before each batch of blocks. One that has not asked for this many milliseconds
- * no longer holds up the others, because its mirror may be hanging.
+ * Resyncs take turns, and ask for permission before each batch of blocks. If a resync has not asked for this
+ * many milliseconds, its mirror may be hanging, so the other resyncs stop waiting for it.
  */
 const STALLED_MS = 2_000;
 /**

@@ -25,7 +25,7 @@ export interface Voter {
    * different voter.
    */
   id: string;
-  /** Id of the node on which the vote store is reached. */
+  /** Id of the node that this voter runs on. */
   nodeId: string;
 }
 
@@ -369,8 +369,8 @@ export interface Outcome {
   /** The latest state of the volume that a majority is known to have accepted. */
   value: Register;
   /**
-   * Whether `value` was current at some moment during the operation. If not, no majority has responded, and a
-   * value that the operation proposed may still be chosen later.
+   * Whether a majority confirmed `value` as current at some moment during the operation. If not, the outcome
+   * is unknown: a change that the operation proposed may still take effect later.
    */
   isCurrent: boolean;
 }

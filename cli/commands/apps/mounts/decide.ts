@@ -154,8 +154,8 @@ function copyElsewhere(
   const factsOf = ({ path }: PathMount) => facts.paths.get(path)!;
   const isIn = (inner: PathMount, outer: PathMount) =>
     isWithin(factsOf(inner).realPath, factsOf(outer).realPath);
-  // Ignore small files mounted by replicated services. They are usually configuration that lacks `:ro`, and a
-  // volume would keep all replicas on one node.
+  // Ignore small files that services with several replicas mount. They are usually configuration files that
+  // merely lack `:ro`. Putting one in a volume would force all replicas onto one node.
   const others = local.filter((each) =>
     !(each.isReplicated && factsOf(each).type === "file" && factsOf(each).isSmall)
   );

@@ -45,8 +45,8 @@ export async function prepareImagesAndData(
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
   await seedVolumes(checked, { copyLocks, hooks });
-  // From here on, keep the allowlist entries and grants even if the deployment fails, because replicas that
-  // use them may keep running after a failed rollout.
+  // From here on, do not revoke the host paths and permissions that were just granted, even if the deployment
+  // fails. Replicas that use them may keep running after a failed rollout.
   allowed.move();
   for (const each of attempts) await recordProjectDirectory(each);
   for (const each of attempts) await rememberUserHome(each);

@@ -20,8 +20,8 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
   const imageRefs = application.services.map(({ template }) => template!.imageRef);
   const engine = DockerEngine.find(io)!;
-  // Accept the images that "hypercore build" left in Docker, because they are the version that is about to
-  // run.
+  // Do not count the images that `hypercore build` left in Docker as a different version, because they are
+  // about to be deployed.
   const builds = await engine.inspect(
     "image",
     application.services.map(({ name }) => builtImage(application.name, name)),

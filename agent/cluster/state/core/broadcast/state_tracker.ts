@@ -281,7 +281,8 @@ export class StateTracker {
       const { incarnation, version } = update.state!;
       const isAhead = incarnation > own.at.incarnation ||
         (incarnation === own.at.incarnation && version > own.at.version);
-      // A forged state must not increase this node's incarnation.
+      // Raise this node's incarnation number only if the state's signature is valid, so that a forged state
+      // cannot do so.
       if (isAhead && table.isAuthentic(update)) own.outbid(incarnation, wallMs);
       return { kind: "old" };
     }
@@ -297,7 +298,8 @@ export class StateTracker {
         if (before !== undefined && before.header.cordoned !== view!.state!.header.cordoned) {
           this.#context.note(nodeId, cordonNote(view!.member.name, !before.header.cordoned));
         }
-        // Events can arrive out of order, so this node may still have to fetch a later version that was already announced.
+        // Cancel the pending fetch of the node's state only if no later version has been announced. Gossip
+        // events can arrive out of order.
         if (!isOlder(view!.state!, this.#missed.get(nodeId))) {
           this.#missed.delete(nodeId);
           this.#fetches.satisfied(nodeId);

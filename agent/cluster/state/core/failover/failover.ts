@@ -510,7 +510,8 @@ export class Failover implements RescheduleView {
    */
   #storeRequests(): void {
     const { own, selfId, requests, respawn } = this.#context;
-    // This node's workloads are not known yet.
+    // Do nothing until this node has published its first state, because its workloads are not known before
+    // that.
     if (own.at.version === 0n) return;
     const wanted: WorkloadState[] = [];
     const kept: string[] = [];

@@ -66,7 +66,7 @@ interface Watch {
   role: "watcher" | "once";
   /** Since when the monitored node has been silent, in monotonic milliseconds. */
   sinceMs: number;
-  /** The next action if the node stays silent. `stepMs` is the time at which it is due. */
+  /** What to do next if the monitored node stays silent. `stepMs` is the time at which that is due. */
   step: "ask" | "probe" | "confirm";
   stepMs: number;
   /** Time of the next check of the node's agent, which may be silent even though the machine responds. */

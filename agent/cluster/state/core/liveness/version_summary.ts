@@ -42,7 +42,10 @@ export class VersionSummary {
     this.#set(view, 0);
   }
 
-  /** Returns the digest of each bucket. `own` adds the local node's state to its bucket. */
+  /**
+   * Returns one digest of the nodes' state versions for each hash bucket of nodes. `own` is the local node's
+   * state, which is included in its bucket.
+   */
   buckets(own: { nodeId: string; hash: bigint }): Uint32Array {
     const buckets = this.#buckets.slice();
     buckets[bucketOf(own.nodeId)] ^= summandOf(own.hash);

@@ -235,8 +235,8 @@ export class Serving {
   }
 
   /**
-   * Reports whether a workload is selected to receive requests. Without a selection for the application, all of its workloads are
-   * selected.
+   * Reports whether the application's rollout lets a workload receive requests. If no rollout has selected
+   * any of the application's workloads, all of them may.
    */
   has(application: string, id: string): boolean {
     return this.#selections.get(application)?.ids.has(id) ?? true;
