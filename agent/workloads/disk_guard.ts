@@ -170,8 +170,8 @@ export class DiskGuard {
   }
 
   /**
-   * Records a workload's measured usage, or undefined if the measurement failed. Call `observe` after the
-   * measurement ends and before this.
+   * Records a workload's measured disk usage, or undefined if the measurement failed. After the measurement,
+   * first call `observe` with the disk's free space, and then this method.
    */
   finish(id: string, used: number | undefined): void {
     const account = this.#accounts.get(id);

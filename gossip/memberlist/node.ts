@@ -128,8 +128,8 @@ export class Suspicion {
   }
 
   /**
-   * Counts a confirmation by the node `from`. Returns whether the confirmation shortened the timeout. If so, it should be
-   * forwarded.
+   * Counts that the node `from` also suspects the member. Returns whether this confirmation shortened the
+   * suspicion timeout. If so, it should be forwarded.
    */
   confirm(from: string, nowMs: number): boolean {
     if (this.#confirmations >= this.#wanted || this.#accusers.has(from)) return false;

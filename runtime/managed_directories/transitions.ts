@@ -11,8 +11,8 @@ import { locationOf, type ManagedDirectory } from "./store.ts";
 import { repairTree } from "./stale_shells.ts";
 
 /**
- * What is left at a path when it stops being a managed directory: the old directory, or nothing. A mount
- * point always gets its old content back.
+ * What is left at a path when it stops being a managed directory: the directory that was there before the
+ * conversion, or nothing. If the path is a mount point, it always gets its old content back.
  */
 export type Remains = "original" | "nothing";
 

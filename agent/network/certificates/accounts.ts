@@ -47,8 +47,8 @@ export class Accounts {
   get pausedUntilMs(): number {
     const { certificateRecords, nowMs } = this.#options;
     const untilMs = Number(certificateRecords.accounts().get(this.id)?.pausedUntilMs ?? 0);
-    // Ignores a pause that ends implausibly far in the future, because it was written by a node whose clock
-    // was ahead.
+    // Ignore a pause of certificate orders that ends implausibly far in the future. It must have been
+    // recorded by a node whose clock was ahead.
     return untilMs > nowMs() + 2 * MAX_PAUSE_MS ? 0 : untilMs;
   }
 

@@ -57,7 +57,7 @@ export class Prober {
   readonly #intervalMs: number;
   #wait: Wait | undefined;
   #isRunning = false;
-  /** Whether the latest successful attempt ended a failure. */
+  /** Whether the latest probe succeeded after the component had been failing. */
   #hasJustRecovered = false;
   #untilDueMs: number;
 

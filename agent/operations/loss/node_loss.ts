@@ -122,9 +122,8 @@ interface GroupOptions extends StepOptions {
 }
 
 /**
- * Carries out an operator's decision that some nodes are lost for good. Each step stores what the next step
- * needs in records and registers, so running the command again, even on another node, completes an
- * interrupted run.
+ * Carries out an operator's decision that some nodes are lost for good. Each step stores its result in the
+ * cluster, so running the command again, even on another node, completes an interrupted run.
  */
 export class NodeLoss {
   readonly #options: NodeLossOptions;

@@ -224,8 +224,8 @@ export class Purge {
     const { apps: { store, inventory }, registers, folders } = this.#options;
     const { application } = this.#request;
     const remaining = inventory.of(application);
-    // Keep all records if some volumes remain. The next purge needs them, and so does the next `up` with this
-    // data.
+    // Keep all of the application's records if some of its volumes could not be deleted. The next purge needs
+    // the records, and so does a later `up` that reuses the data.
     if (remaining.volumes.some(isPurgeable)) return;
     const stored = store.folders(application);
     const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);

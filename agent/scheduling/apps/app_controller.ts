@@ -209,8 +209,9 @@ export class AppController implements Disposable {
     // Pin the image digests before marking the rollout as done, because an immediate rollback compares the
     // digests of revisions.
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
-    // Store no further progress if the application is being removed before it was ever exposed to clients.
-    // Progress could expose it, and the removal relies on no client having reached it.
+    // Stop storing the rollout's progress if the application is being removed before it was ever exposed to
+    // clients. A completed rollout would open its ports, and the removal relies on no client having reached
+    // it.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
     if (partial !== undefined) await store.putPartial(application, { key: rollout.serving, value: partial });
     await store.putRollout(application, { ...rollout, logs }, before);

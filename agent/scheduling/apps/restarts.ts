@@ -46,7 +46,7 @@ export interface RestartOptions extends ChangeOptions {
 interface Run extends RestartOptions {
   application: string;
   action: string;
-  /** Generations of the restarted replicas before their restart, by workload id. */
+  /** The generation (count of starts) that each restarted replica had before its restart, by workload id. */
   generations: Map<string, bigint>;
 }
 

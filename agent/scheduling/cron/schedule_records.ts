@@ -33,7 +33,7 @@ export interface Decided {
   problem: string;
 }
 
-/** The latest decision about the runs of a schedule. */
+/** The latest decision to start or skip a run of a schedule. */
 export interface LastRun extends Decided {
   /** Id of the node that made the decision to start or skip the run. */
   nodeId: string;

@@ -11,8 +11,9 @@ export interface ExplicitMovesOptions {
 }
 
 /**
- * Returns the implementation of `hypercore move`. A workload that an operator moves off its home node does
- * not fail back automatically, until it has been on the home node again.
+ * Returns the implementation of `hypercore move`. If an operator moves a workload off the node on which it
+ * normally runs (its home node), it does not move back automatically. Automatic failback resumes once it has
+ * been on that node again.
  */
 export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesOptions): Mover["move"] {
   const { homes } = context.volumeRecords;

@@ -317,8 +317,8 @@ export class LocalNode {
   #startFailed(request: VmSpawnRequest, options: LocalStart & { error: unknown }): void {
     const { id, error, lostNodeId, generation = 1, createdAtMs, restarts } = options;
     const takeover = lostNodeId === undefined ? undefined : { lostNodeId, generation, createdAtMs, restarts };
-    // Record the failure only for replicas and takeovers. In other cases a client receives the error, and
-    // nothing remains to be started.
+    // Record the failed start only for replicas and for failovers. In other cases a client receives the
+    // error, and the cluster does not try to start the workload again.
     if (request.replica ?? takeover) {
       this.#options.manager.startFailures.add(id, { request, error, takeover });
     }

@@ -300,13 +300,13 @@ export class OfferRanking {
   }
 
   /**
-   * Whether there are enough responses to stop waiting for slow or unreachable nodes. This requires:
+   * Whether enough nodes have said whether they can run the workload, so that slow or unreachable nodes need
+   * not be waited for. This requires that at least half of the queried nodes have responded, and at least one
+   * has accepted. In addition, no node that has yet to respond may beat the best one so far by having:
    *
-   * - responses from at least half of the queried nodes
-   * - at least one offer
-   * - no pending node with far fewer workloads than the best offer
-   * - no pending node with a higher policy score than the best offer
-   * - no pending node with the same score that is the predecessor's node or has fewer replicas of the service
+   * - far fewer workloads
+   * - a higher policy score
+   * - the same score, and either the replica that is being replaced or fewer replicas of the service
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;

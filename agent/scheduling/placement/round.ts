@@ -20,7 +20,10 @@ import type { Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import type { KnownCounts } from "./workload_counts.ts";
 
-/** Timeout for the nodes' offers, in milliseconds. The wait ends earlier once enough nodes have responded. */
+/**
+ * Timeout for the nodes to say whether they can run a workload, in milliseconds. The wait ends earlier once
+ * enough nodes have responded.
+ */
 export const OFFER_WAIT_MS = 400;
 /**
  * Timeouts of the retries for nodes that did not say in time whether they can run a workload, in

@@ -155,8 +155,8 @@ export class BackupRuns {
     const forget = () => open.forEach(({ volume }) => this.#incomplete.delete(volume.id));
     const replaced = open.map(({ volume }, i) => {
       const earlier = this.#incomplete.get(volume.id);
-      // A retry replaces the snapshots of the failed attempts. Otherwise frequent retries would push out
-      // older backups.
+      // If this backup retries a failed one, it replaces the snapshots that the failed attempts left.
+      // Otherwise frequent retries would make older backups expire.
       const isRetry = earlier !== undefined && atMs - earlier.atMs < task.retrySeconds * 1000;
       const own = isRetry ? earlier.snapshots : [];
       this.#incomplete.set(volume.id, { atMs, snapshots: [...own, backups[i].snapshot] });

@@ -61,10 +61,10 @@ export function hasMoreBackups(
 }
 
 /**
- * Returns whether overwriting the repository of `other` with that of `catalog` would delete backups that
- * should be retained. This is the case if the repositories were created separately, which happens if all
- * nodes with backups were replaced while unreachable. It is also the case if `other` has an intact backup
- * that is damaged in `catalog`.
+ * Given the backup lists of two repositories, returns whether overwriting `other` with `catalog` would delete
+ * backups that should be kept. There are two such cases:
+ * - The repositories were created separately, because all nodes with backups were replaced while unreachable.
+ * - `other` has an intact copy of a backup that is damaged in `catalog`.
  */
 export function wouldLoseBackups(
   other: Pick<BackupCatalog, "backups">,

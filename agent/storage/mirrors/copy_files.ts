@@ -141,9 +141,9 @@ export class CopyFiles {
   }
 
   /**
-   * Returns the disk's reserve, the bytes that the copy `id` already occupies (`takenBytes`), and the total
-   * that it may occupy without touching the reserve (`roomBytes`). `roomBytes` can be negative if other files
-   * use the reserve.
+   * Returns three amounts in bytes: the space that the disk must keep free (`reserveBytes`), the space that
+   * the volume copy `id` occupies (`takenBytes`), and the most that this copy may occupy (`roomBytes`).
+   * `roomBytes` can be negative if other files have used up the reserve.
    */
   async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number; takenBytes: number }> {
     const { store, diskReserve } = this.#options;

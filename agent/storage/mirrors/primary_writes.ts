@@ -38,8 +38,8 @@ export async function askMirrors(
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {
     if (isEvicted(value)) return [Infinity];
-    // Skip a volume that is not mounted. Its primary sends no heartbeat writes, so a mirror that receives no
-    // writes would not prove that the primary has stopped.
+    // Skip a volume that is not mounted. Its primary writes nothing to the mirrors, not even heartbeats, so
+    // the mirrors cannot tell whether the primary is still running.
     if (!value.mirroring!.lineage?.mountId) return [];
     return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);
   };

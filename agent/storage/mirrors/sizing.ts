@@ -33,7 +33,8 @@ export class Sizing {
   }
 
   /**
-   * Stores a larger size in the register if the volume should grow. Throws `unavailable` without a majority.
+   * If the volume should grow, stores a larger size in its replicated state. Throws `unavailable` if no
+   * majority of the voting nodes responds.
    */
   async review({ sizeBytes, level }: CopyUsage): Promise<void> {
     const { files, note } = this.#context;

@@ -685,8 +685,9 @@ export class VolumeMount {
   async #perform(effect: Effect): Promise<Result | void> {
     switch (effect.kind) {
       case "change":
-        // Skip the register change for a mounted volume without mirrors. The only procedure that can be
-        // running replaces the local storage daemon, which concerns no other copy.
+        // Do not change the replicated state of a mounted volume that has no mirrors. The only operation that
+        // can be running on it is a replacement of the local storage daemon, which no other node needs to
+        // know about.
         if (this.isOpen && isSoleCopy(this.value)) return { value: this.value };
         return { value: await this.change(effect.update) };
       case "inspect-own":

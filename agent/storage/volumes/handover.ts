@@ -166,8 +166,8 @@ export class Handover implements VolumeHandover {
       const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
         volume !== undefined
       );
-      // If some received copies are missing, an earlier call has already changed the registers and accepted
-      // those copies.
+      // Transfer the ownership only if all received copies are still waiting to be accepted. Otherwise an
+      // earlier call has already transferred it, and has begun to accept them.
       if (received.length === names.length) {
         const changes = received.flatMap(({ name, copy, createdAtMs }) =>
           copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }

@@ -44,7 +44,10 @@ export interface Home extends Pick<HomeNode, "node" | "nodeId" | "askedAtMs" | "
 /** A node's record of the managed directories that an application has on that node. */
 export type ManagingNode = HomeRecord & Pick<Home, "application" | "nodeId" | "isLost">;
 
-/** A group of replicas and volumes, and the home node to which it fails back. */
+/**
+ * A group of replicas and volumes that move together, and the node on which they normally run (their home
+ * node).
+ */
 export interface GroupOfHome {
   home: Home;
   group: HomeGroup;

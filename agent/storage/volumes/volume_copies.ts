@@ -98,8 +98,8 @@ export class VolumeCopies implements AsyncDisposable {
   /** Serializes the changes to this node's copy of each volume, by volume name. */
   readonly lock = new KeyedLock();
   /**
-   * The volumes whose copies are being replaced or moved, by name, with the reason. They are neither mounted
-   * nor reconciled.
+   * The volumes whose copies are being replaced or moved, by name, with the reason. Meanwhile they are not
+   * mounted, and the periodic maintenance leaves them alone.
    */
   readonly reserved = new Map<string, string>();
   /** The mirroring feature. Set by agent/storage/mirrors before this node joins the cluster. */

@@ -21,8 +21,8 @@ export interface BeaconStatus extends LineMetrics {
 /** Precision of the measurements in a beacon: they are rounded to thousandths. */
 const UNIT = 1_000;
 /**
- * A node signs and publishes its measurements anew if one of them changes by this fraction of the published
- * value. The change must also reach {@linkcode ABSOLUTE_STEP}.
+ * A node signs and publishes its measurements, such as latency, again if one of them changes by this fraction
+ * of the published value. The change must also reach {@linkcode ABSOLUTE_STEP}.
  */
 const RELATIVE_STEP = 0.5;
 /**

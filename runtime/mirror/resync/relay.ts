@@ -251,9 +251,9 @@ export function unmountedChannels(context: CopyContext, image: Image): OpenChann
       : [RELAY_EXPORT, image.blockdev];
     const job = new CopyJob("copy", { daemon: relay.daemon, turn: new Semaphore(1), signal: relay.signal });
     await job.create({
-      // Hide the source's holes from the backup job, which would write allocated zeros for them. For that,
-      // wrap the source in a quorum node, which reports all blocks as data if its child fails the query for
-      // holes.
+      // Hide the source's holes from QEMU's backup job, which would fill them with allocated zeros on the
+      // target. To do so, wrap the source in a quorum node. That node reports all blocks as data, because its
+      // child is set up to fail every query for holes.
       source: {
         driver: "quorum",
         children: [from],

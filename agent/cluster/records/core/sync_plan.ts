@@ -119,7 +119,10 @@ export class SyncPlan {
     return due;
   }
 
-  /** Handles the end of a transfer. `digest` is the digest of the other member's records; absent if the transfer failed. */
+  /**
+   * Handles the end of fetching records from another member. `digest` is the digest of that member's records;
+   * absent if the fetch failed.
+   */
   done(nodeId: string, { digest, nowMs }: { digest?: bigint; nowMs: number }): void {
     this.#running.delete(nodeId);
     const member = this.#differing.get(nodeId);

@@ -75,7 +75,10 @@ interface Watch {
   askedMs: number;
   /** Number of probes since the last answer. */
   unanswered: number;
-  /** MAC address from which the last probe response came. Absent before the first response. */
+  /**
+   * MAC address of the machine that last answered a probe for the floating address. Absent before the first
+   * answer.
+   */
   mac?: string;
   /**
    * Value of `unanswered` at the time when this node confirmed that it can reach a majority of the machines,

@@ -37,7 +37,10 @@ export interface Moment {
   incidents: readonly StoredIncident[];
 }
 
-/** What is remembered about an application or standalone workload from one observation to the next. */
+/**
+ * What the incident history remembers about an application or standalone workload from one observation to the
+ * next.
+ */
 interface SubjectMemory {
   replicas: Map<string, Memory>;
   /** Revision number and phase of the application's rollout. */

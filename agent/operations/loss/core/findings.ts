@@ -555,7 +555,8 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
  */
 function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);
-  // A volume without any copies is a plain directory that has not been converted to a mirrored volume yet.
+  // No advice is needed if the volume has all its copies. A volume without any is a plain directory that has
+  // not been converted to a mirrored volume yet.
   if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
   // The volume's name as it appears in the names of its diverged copies. Long names are truncated there, so
   // build such a name and extract the volume's name from it again.

@@ -37,7 +37,8 @@ export function isPullDue(
 ): boolean {
   if (known?.isDue && policy !== undefined && policy !== "never") return true;
   if (policy !== "refresh") return policy === "always";
-  // Use the absolute difference, because a pull time in the future means that a clock was ahead.
+  // Use the absolute difference. If a wrong clock has dated the last pull in the future, the next one would
+  // otherwise be postponed until then.
   return Math.abs(nowMs - Number(known?.pulledAtMs ?? 0)) >= pullRefreshSeconds * 1000;
 }
 

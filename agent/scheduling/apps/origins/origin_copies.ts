@@ -152,8 +152,8 @@ export class OriginCopies {
   }
 
   /**
-   * Deletes the incompletely copied volumes that `sources` replaces. Returns the records of where the
-   * remaining volumes' data came from.
+   * Deletes the volumes whose initial copy from host files was left incomplete, and that `sources` replaces.
+   * Returns the records of where the remaining volumes' data came from.
    */
   async #discard(
     { origins }: Directories,

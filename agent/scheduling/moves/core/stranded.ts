@@ -51,8 +51,8 @@ export interface StrandedState {
 export type RecoveryStep = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
 
 /**
- * Returns the old node's next step for a stranded workload. The old node removes its instance only after
- * another instance has started.
+ * Returns what a workload's old node should do next after an interrupted move has left the workload stopped.
+ * The old node removes its instance only after another instance has started.
  */
 export function nextRecoveryStep(
   { holder, successor, group, canTakeBack, strandedMs }: StrandedState,

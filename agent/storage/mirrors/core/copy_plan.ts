@@ -56,7 +56,8 @@ export interface PlacementView {
 }
 
 /**
- * A change to a volume's list of copies. For `add`, the first of `candidates` that agrees gets the new copy.
+ * A change to a volume's list of copies. For `add`, the new copy goes to the first node in `candidates` that
+ * agrees to store it.
  */
 export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesIneligible?: boolean } | {
   kind: "remove";

@@ -21,8 +21,8 @@ const MAX_DISPUTED = 32;
 type Fields = Pick<Mirroring, "disputed" | "hasError" | "errorCount">;
 
 /**
- * Returns whether a copy may differ from the primary's copy because of damage, so that neither may overwrite
- * the other.
+ * Returns whether a copy of a volume may differ from the primary's copy because one of them is damaged.
+ * Neither may then overwrite the other.
  */
 export function isDisputed({ mirroring }: Register, id: string): boolean {
   return mirroring?.disputed?.includes(id) ?? false;

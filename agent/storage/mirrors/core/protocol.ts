@@ -90,7 +90,7 @@ export interface Result {
   failedId?: string;
   /** Whether all mirrors have all writes. Set in the result of the effect `unmount`. */
   isClean?: boolean;
-  /** How recent the primary's own copy is. Set in the result of the effect `inspect-own`. */
+  /** How recent the primary's own copy of the volume is. Set in the result of the effect `inspect-own`. */
   own?: CopyAge;
   /**
    * Set in the result of `inspect-mirrors`: how recent each mirror's copy of the volume is, in the order in
@@ -306,8 +306,8 @@ function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
 }
 
 /**
- * Returns the reason if the register `value` shows that continuing with only the mirrors `ids` was rejected.
- * Otherwise returns undefined.
+ * Checks the volume's replicated state `value` after the primary has asked to continue with only the mirrors
+ * `ids`. Returns the reason if that request was rejected, and otherwise undefined.
  */
 function refusalOf(value: Register, ids: readonly string[]): string | undefined {
   if (hasMinCopies(value) && mirrorsInSync(value).every(({ id }) => ids.includes(id))) return undefined;

@@ -32,7 +32,10 @@ export function isPrimary({ holder, copyId }: Primary, value: Register | undefin
   return value?.holder === holder && value.copyId === copyId;
 }
 
-/** Updates mirror fields without starting an epoch. It writes even if nothing changes, so that no earlier pending proposal can commit later. */
+/**
+ * Returns an update of a volume's mirroring fields that keeps the current epoch. The update is written even
+ * if it changes nothing, so that no earlier proposal that is still pending can commit afterwards.
+ */
 export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies">>): Update {
   return (current) =>
     isPrimary(primary, current)

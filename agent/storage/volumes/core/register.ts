@@ -304,7 +304,8 @@ export function nextVote(stored: Vote | undefined, { base, ballot, value }: Vote
  * without breaking a promise.
  */
 export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
-  // Replay the promises last, because they would reject values that were accepted before them.
+  // Replay the Paxos promises after the accepted values. In the other order, a promise would make this voter
+  // reject a value that was accepted before that promise was made.
   const requests: VoteRequest[] = [
     ...others.map(({ chosen, accepted }) => ({ base: chosen, ...accepted })),
     ...others.map(({ chosen, promised }) => ({ base: chosen, ballot: promised })),

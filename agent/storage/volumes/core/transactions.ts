@@ -1,10 +1,10 @@
 /**
- * Transactions that change the registers of several volumes atomically, by two-phase commit. As in Percolator
- * (Peng and Dabek, 2010), the coordinator keeps no state. One compare-and-set on the first register commits,
- * and any node that encounters an interrupted transaction finishes it.
+ * Transactions that change the replicated state (the registers) of several volumes atomically, by two-phase
+ * commit. As in Percolator (Peng and Dabek, 2010), the coordinator keeps no state. One compare-and-set on the
+ * first volume's register commits, and any node that encounters an interrupted transaction finishes it.
  *
- * A value whose `joint` field is set is locked. It confirms no lease, and nothing else changes it until the
- * transaction has finished.
+ * A register whose `joint` field is set is locked by a transaction. Until that has finished, nothing else
+ * changes the register, and the volume's lease cannot be renewed through it.
  *
  * @module
  */

@@ -20,7 +20,10 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
 import { isRootOnNode, rootAccess } from "../deployment/root.ts";
 
-/** The parts of a deployment or job that the home node checks need. */
+/**
+ * The parts of a deployment or job that are needed to check on which node and in which directory the
+ * application's project is.
+ */
 export type AtHome = Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">;
 
 /**

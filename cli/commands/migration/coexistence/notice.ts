@@ -51,7 +51,8 @@ interface Finding {
 export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
   const state = await findApplication(api, application.name);
-  // A failed migration can be left in the cluster if the CLI died during the rollout and could not undo it.
+  // Treat an application whose migration from Docker has failed as not deployed. It remains in the cluster if
+  // the CLI died during the rollout and could not undo the migration.
   const isFailedMove = state?.status === "failed" &&
     deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
   const isDeployed = state !== undefined && !isFailedMove;

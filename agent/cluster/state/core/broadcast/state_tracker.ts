@@ -62,7 +62,10 @@ export class StateTracker {
     dueMs: Infinity,
     attempts: 0,
   };
-  /** Random number that selects the first peer for a fetch of all states. Each retry uses the next peer. */
+  /**
+   * Random number that selects which peer is asked first for the states of all nodes. Each retry asks the
+   * next peer.
+   */
   readonly #firstAsked: number;
   #hasJoined = false;
   /** Number of state updates and heartbeats from other nodes that were rejected. */

@@ -460,8 +460,8 @@ export class Failover implements RescheduleView {
     const { instances, requests } = this.#context;
     const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = replica && requests.templateOf(replica.application, id);
-    // Also look at the other instances' nodes. The best instance's node may have failed before storing the
-    // request, while a previous node's record still exists.
+    // Look for the stored spawn request on the nodes of all instances. The node of the current instance may
+    // have failed before storing the request, while the record of a previous node still exists.
     const stored = [best, ...instances.of(id)].values()
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined

@@ -1,7 +1,10 @@
 import type { Random } from "../../../../../gossip/random.ts";
 import { MAX_WITNESSES, WITNESS_RETRY_MS } from "../limits.ts";
 
-/** Number of other nodes that must confirm a failure. In small clusters, half of the members suffice. */
+/**
+ * Number of other nodes that must confirm that a node has failed. In small clusters, half of the members
+ * suffice.
+ */
 const AGREEING = 3;
 
 /** Request that asks a witness (`nodeId`) which of the nodes in `about` it cannot reach. */
