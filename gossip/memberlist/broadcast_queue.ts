@@ -112,7 +112,7 @@ class Stack {
 
 /** Queued broadcasts with the same number of transmissions. */
 class Tier {
-  /** Stacks in ascending order of message length; none is empty. */
+  /** The broadcasts, grouped by message length in ascending order. No group is empty. */
   readonly #stacks: Stack[] = [];
   size = 0;
 

@@ -71,7 +71,10 @@ export function incompleteStamp(id: string): Stamp {
   return { mountId: id, epoch: 0, counter: 0, atMs: 0, isIncomplete: true };
 }
 
-/** Reports whether `stamp` is `baseline`, or a later stamp of the same mount. False if either is absent. */
+/**
+ * Reports whether the data version `stamp` equals `baseline`, or is a later version that was written during
+ * the same mount of the volume. False if either is absent.
+ */
 export function hasReached(stamp: Stamp | undefined, baseline: Stamp | undefined): boolean {
   return stamp !== undefined && stamp.mountId === baseline?.mountId && stamp.counter >= baseline.counter;
 }

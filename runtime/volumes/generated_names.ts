@@ -85,7 +85,10 @@ export function isOfService(service: OfService, name: string): boolean {
   return name.startsWith(`${serviceStem(service)}..`);
 }
 
-/** Reports whether a name is a {@linkcode slotVolumeName}. */
+/**
+ * Reports whether a volume's name has the form that is generated for a replica's own volumes; see {@linkcode
+ * slotVolumeName}.
+ */
 export function isOfSlot(name: string): boolean {
   return OF_SLOT.test(name);
 }

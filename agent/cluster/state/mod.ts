@@ -71,7 +71,7 @@ export interface ClusterOptions {
    * Port on which the proxy accepts requests forwarded by other nodes; undefined if no port could be opened.
    */
   hopPort: number | undefined;
-  /** Id under which this node votes (as a Paxos acceptor) on changes to the volumes' registers. */
+  /** Id under which this node votes (as a Paxos acceptor) on changes to the replicated state of volumes. */
   voterId: string;
   members: Members;
   network: PeerNetwork;

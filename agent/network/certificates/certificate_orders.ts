@@ -210,7 +210,8 @@ export class CertificateOrders implements Disposable {
       }
       return dueMs - now;
     }
-    // Caps the time at which the order became due, because the clock may have been set back.
+    // Look up since when this domain's certificate order has been due. Limit how far in the future that time
+    // can be, because the clock may have been set back.
     const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_FAILURE_RETRY_MS);
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({

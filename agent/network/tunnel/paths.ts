@@ -139,7 +139,7 @@ export class Paths {
     for (const [id] of due.sort((a, b) => a[1] - b[1]).slice(0, MAX_PROBES_PER_TICK)) void this.probe(id);
   }
 
-  /** Probes a path now, or waits for the probe in progress. Never throws. */
+  /** Probes the tunnel to the peer `id` now, or waits for the probe in progress. Never throws. */
   async probe(id: string): Promise<void> {
     const path = this.#paths.get(id);
     const { tunnel, nowMs, log } = this.#options;

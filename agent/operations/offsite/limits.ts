@@ -21,8 +21,8 @@ export const MAX_QUERY_BYTES = 268_435_456;
 /** Maximum length of the stored error message of a backup, in characters. */
 export const MAX_PROBLEM_LENGTH = 1_000;
 /**
- * Maximum number of ids under which this cluster has owned the offsite repository before, and which it
- * remembers so that it may take the repository over from them. If there are more, the oldest is forgotten.
+ * Maximum number of this cluster's former owner ids of the offsite repository that are remembered. The
+ * cluster may take the repository over from these ids. If there are more, the oldest is forgotten.
  */
 export const MAX_FORMER_OWNERS = 16;
 /**

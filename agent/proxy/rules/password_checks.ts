@@ -97,7 +97,7 @@ export class PasswordChecks {
     return isRight;
   }
 
-  /** Runs the waiting checks, one at a time. Never rejects. */
+  /** Runs the waiting password checks, one at a time. Never rejects. */
   async #run(): Promise<void> {
     this.#isRunning = true;
     // The iteration of a map also visits the entries that are added during it.

@@ -610,7 +610,10 @@ export class AppStore
     await this.#records.remove(`${APP}${name}`);
   }
 
-  /** Whether a record has the mount options of an external share, which later deployments need until a purge. */
+  /**
+   * Whether the record `key` holds the mount options of a network share that the application uses as an
+   * external volume. Such a record is kept until a purge, because later deployments need it.
+   */
   #isClaimed(key: string): boolean {
     const shares = this.folders(ownerOf(key)).claims?.externalShares ?? [];
     return shares.some(({ optionsRecord }) => optionsRecord === key);

@@ -93,7 +93,10 @@ class Following implements AsyncDisposable {
     }
   }
 
-  /** Starts reading the logs that are due. Returns the outages to report to the client. */
+  /**
+   * Looks for containers whose logs should be followed, and starts reading them. Returns the events that tell
+   * the client which logs are currently unavailable.
+   */
   search(): LogEvent[] {
     for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
       const key = keyOf(source);

@@ -18,7 +18,7 @@ export interface TimedSource<Item> {
 export async function* mergeByTime<Item extends { writtenMs: bigint }>(
   sources: readonly TimedSource<Item>[],
 ): AsyncGenerator<Item> {
-  /** The open sources in their original order, each with its next item. */
+  /** The log streams that are open, in their original order, each with its next item. */
   const heads = new Map<AsyncGenerator<Item>, Item | undefined>();
   const advance = async (items: AsyncGenerator<Item>) => {
     const { done, value } = await items.next();

@@ -32,9 +32,9 @@ export const OFFER_WAIT_MS = 400;
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /**
- * A node rejects a start if it has more workloads than the placer counted, because another node may then be a
- * better choice. After each this many such rejections, the placer allows the node one more workload than it
- * counted. This bounds the retries while many nodes are placing workloads.
+ * A node rejects a start if it has more workloads than the placing node assumed, because another node may
+ * then be a better choice. For every `CROWDED_PER_SLACK` such rejections, the placing node tolerates one more
+ * workload on that node. This bounds the retries while many nodes are placing workloads.
  */
 const CROWDED_PER_SLACK = 3;
 
@@ -236,7 +236,9 @@ export class Round {
     return ids;
   }
 
-  /** Returns how strongly the placement policies prefer a node. Higher is better. */
+  /**
+   * Returns how strongly the placement policies prefer a node. A higher number means a stronger preference.
+   */
   preferenceOf(nodeId: string): number {
     return this.#ranking.preferenceOf(nodeId);
   }

@@ -48,9 +48,9 @@ function amountText({ files, directories }: { files: number; directories: number
 }
 
 /**
- * Returns a sentence that says where the directory that a managed directory replaced is kept. Returns no
- * sentence if it was deleted. This is printed when a path stops being a managed directory, because nothing
- * records that location afterwards.
+ * Returns a sentence that says where the old directory is kept, which was at this path before it became a
+ * managed directory. Returns no sentence if it was deleted. This is printed when a path stops being a managed
+ * directory, because nothing records that location afterwards.
  */
 export function oldDirectoryText({ path, original }: { path: string; original?: string }): string[] {
   return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];

@@ -181,8 +181,9 @@ export class BackupRuns {
     // Wait until the new backup exists for all volumes, on all participating nodes, before deleting any older
     // backup.
     const reports = await participant.barrier({ times: own.map(BigInt) });
-    // In a backup that spans several nodes, the other nodes now keep their snapshots of this restore point.
-    // So stop listing this node's snapshots as incomplete, or a retry would replace them.
+    // In a backup that spans several nodes, the other nodes keep their snapshots of this restore point from
+    // now on. So this node must keep its own too. Remove them from the list of incomplete snapshots, which a
+    // retry would replace.
     if (task.hasOthers) forget();
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));

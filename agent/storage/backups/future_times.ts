@@ -154,7 +154,10 @@ export class FutureTimes {
   }
 }
 
-/** Maps each future time to its replacement, given the time of the new backup. */
+/**
+ * Returns a corrected timestamp for each backup timestamp that lies in the future. The corrected ones lie
+ * just before `atMs`, the time of the new backup.
+ */
 export function corrections({ future }: TimeCorrections, atMs: number): Map<number, number> {
   return new Map(future.map((wrongMs, i) => [wrongMs, atMs - future.length + i]));
 }

@@ -74,12 +74,12 @@ export interface RestoredInPlace {
  * running while the data is copied. They are then stopped until the primary knows the outcome, even across
  * restarts of its agent.
  *
- * As in a two-phase commit, each primary first makes an offer to switch to the restored data. One transaction
- * over the registers of all volumes then commits the restore.
+ * As in a two-phase commit, each primary first offers to switch to the restored data. One transaction over
+ * the replicated state of all volumes then commits the restore.
  *
- * A primary that loses contact with the other primaries voids its offer, unless the transaction has already
- * committed. For that it needs only a majority of the register's voters. If a primary dies, the failover
- * voids its offer in the same way.
+ * A primary that loses contact with the other primaries withdraws its offer, unless the transaction has
+ * already committed. For that it needs only a majority of its volume's voters. If a primary dies, the
+ * failover withdraws its offer in the same way.
  */
 export class InPlaceRestores implements AsyncDisposable {
   readonly #options: InPlaceRestoresOptions;

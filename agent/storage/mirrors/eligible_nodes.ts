@@ -68,8 +68,8 @@ export interface MirroredGroup {
   /** Ids of the nodes that have, or are getting, a mirror of the group's volumes. */
   nodeIds: readonly string[];
   /**
-   * Lets only one of the group's volumes choose a node for a new mirror at a time, so that the other volumes
-   * can follow its choice.
+   * Lock that lets only one volume of a group at a time choose a node for a new mirror, so that the group's
+   * other volumes can choose the same node.
    */
   readonly choice: Semaphore;
   readonly answers: Map<string, Answer>;

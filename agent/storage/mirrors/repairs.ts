@@ -460,7 +460,10 @@ export class Repairs {
     return { group, candidates: candidates.map((each) => withHome(eligible.judge(group, each))) };
   }
 
-  /** Returns the id of the volume's home node, if that is another node and can store a mirror now. */
+  /**
+   * Returns the id of the node on which the volume's application normally runs (its home node), if that is
+   * another node and can store a mirror now.
+   */
   #homeNodeId(): string | undefined {
     const { registers, nodes, nodeId } = this.#context;
     const { name, value } = this.#mount;

@@ -244,7 +244,10 @@ export interface Moment {
   metrics?: ContainerMetrics;
 }
 
-/** The newest proof in a log, to which the next proof is chained. */
+/**
+ * The newest proof (signed report of resource use) in a workload's proof log. The next proof includes its
+ * hash.
+ */
 export interface ProofTail {
   body: ProofBody;
   hash: string;

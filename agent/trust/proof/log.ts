@@ -235,8 +235,8 @@ export class ProofLog {
         this.#signature = entry.signature;
         break;
       }
-      // Remove the log's last line, because it is incomplete or invalid, or is a checkpoint without a proof
-      // after it.
+      // Remove the proof log's last line. It is incomplete or invalid, or it is a checkpoint (a summary of
+      // old proofs) that no proof follows.
       const kept = isLast ? start : end + 1;
       this.#size -= bytes.length - kept;
       bytes = bytes.subarray(0, kept);

@@ -207,10 +207,10 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
   if (await handover.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    // The former node does not respond. Proceed without it if the workload has no volumes, or if a majority
-    // has already decided who owns them. Waiting for a node that may be dead would only keep the workload
-    // down, so the move becomes a failover.
-    // A writer of a share waits for `node lost` instead, because the former node may restart its instance.
+    // The node from which the workload is moving does not respond, and may be dead. Rather than keep the
+    // workload down, proceed as in a failover if it has no volumes, or if a majority has already decided who
+    // owns them. A workload that writes to a network share waits for `node lost` instead, because the old
+    // node may restart its own instance.
     const mayOverlap = exclusiveShares(workload.record.request).length > 0 &&
       context.transfers().isMember(takenFrom);
     if (names.length === 0 ? !mayOverlap : await handover.areDecided(names, takenFrom)) return true;

@@ -18,8 +18,9 @@ export async function checkGivenIngress(
   { dataDir, isNode, isJoining, io }: { dataDir: string; isNode: boolean; isJoining: boolean; io: Io },
 ): Promise<void> {
   const known = isNode ? await addressesOfMembers(dataDir, io) : isJoining ? undefined : [];
-  // A floating address that is already in use on the network is fine if a member of the cluster holds it. If
-  // the cluster's addresses are unknown, assume so. The agent checks this after joining.
+  // A floating address that is already in use on the network is fine if a member of the cluster has it.
+  // Assume that this is the case if the cluster's floating addresses are unknown. The agent checks it after
+  // joining.
   const mayBeHeld = (address: string) => known?.includes(address) ?? true;
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld }).catch((cause) => {
     throw new CommandError(reasonOf(cause), exitCode.failed, { cause });

@@ -103,7 +103,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
         await Deno.chown(at(step.path), Deno.uid(), Deno.gid());
         return await Deno.chmod(at(step.path), 0o700);
       case "link":
-        if (existsSync(at(step.path))) return; // A data disk that was kept from an earlier installation already has the link.
+        if (existsSync(at(step.path))) return; // The symbolic link already exists if the data disk was kept from an earlier installation.
         await Deno.symlink(at(step.target), at(step.path));
         return await syncDirectory(dirname(at(step.path)));
       case "executable":

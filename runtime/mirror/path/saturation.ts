@@ -38,8 +38,9 @@ export class SaturationWatch implements Disposable {
   }
 
   /**
-   * Returns whether the link is merely saturated: the mirrors have acknowledged enough TCP data during the
-   * second half of the health probe's timeout. Never throws.
+   * Returns whether the link to the mirrors is only slow because it is saturated, rather than broken. That is
+   * so if the mirrors have acknowledged enough TCP data during the second half of a health probe's timeout.
+   * Never throws.
    */
   async isSaturated(): Promise<boolean> {
     const before = await this.#halfway;

@@ -66,9 +66,9 @@ async function copyDifferences(
   const { extents, comparedBytes } = options.onlyIfEqual
     ? await requireEqual(link.peer, options)
     : await findDifferences(link.peer, { ...options, isReceiving });
-  // Connect to the mirror only now, with the key from before the comparison. This fails if the mirror's node
-  // has restarted since. Its disk could then have been restored from a snapshot, which would invalidate the
-  // comparison unnoticed.
+  // Connect to the mirror only after the comparison, but with the TLS key from before it. The connection then
+  // fails if the mirror's node has restarted in between. That is intended: its disk could have been restored
+  // from a snapshot, which would make the comparison invalid.
   await using channel = await options.openChannel(link, options);
   if (options.isOutdated && stamp !== undefined && extents.data.length + extents.holes.length > 0) {
     await channel.setStamp(incompleteStamp(crypto.randomUUID()));

@@ -115,7 +115,7 @@ export class SharedRequests implements StoredRequests {
     this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, instances });
   }
 
-  /** Performs the effect `remove-requests`. */
+  /** Deletes the stored spawn requests of these workloads of a node, as the effect `remove-requests` asks. */
   remove({ nodeId, ids }: { nodeId: string; ids: readonly string[] }): void {
     const node = this.nodes.get(nodeId)!;
     this.#set(nodeId, {

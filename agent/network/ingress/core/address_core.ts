@@ -81,8 +81,8 @@ interface Watch {
    */
   mac?: string;
   /**
-   * Value of `unanswered` at the time when this node confirmed that it can reach a majority of the machines,
-   * and so is not itself cut off.
+   * The number of unanswered probes of the floating address at the time when this node confirmed that it can
+   * reach a majority of the machines, and so is not itself cut off.
    */
   reachedAt?: number;
   /**

@@ -144,8 +144,8 @@ function placementAdvice({ name, hosts, workload, cluster }: ServiceContext, tar
 }
 
 /**
- * Returns a finding if the nodes that run a service must relay its IPv6 clients over IPv4, which hides their
- * addresses.
+ * Returns a result for the health check if the nodes that run a service must relay its IPv6 clients over
+ * IPv4, which hides the clients' addresses.
  */
 function ipv6Losses(port: HostPorts, { name, hosts, ways }: ServiceContext): Loss[] {
   const numbers = hostPortsText({ ...port, hostAddress: undefined });

@@ -228,9 +228,9 @@ function keep(
     !isDesired.has(id) && !tolerated.has(id)
   ).filter((instance) => !awaitsSuccessor(situation, instance));
   for (const instance of unwanted) starts.stop(instance, delayOf(situation, instance));
-  // A live replica of a newer revision suggests a rollout that this node does not know of yet. That rollout
-  // may have stopped an old replica to make way for its successor, and restarting the old one would stop that
-  // successor.
+  // A live replica of a newer revision suggests that there is a rollout which this node does not know of yet.
+  // That rollout may have stopped an old replica to make way for a new one. Restarting the old replica would
+  // then stop the new one.
   const mayBeOutdated = unwanted.some((instance) =>
     instance.isLive && isOfNewerRevision(situation, instance)
   );

@@ -63,8 +63,8 @@ export async function changeSources(
       mount: withSource(each.mount!, changesOf(each.service)),
     }));
     await store.putDirectories(name, { ...directories, rootMounts });
-    // Update the replicas last, because the client inspects them to find out what an interrupted call has
-    // left undone.
+    // Update the replicas' containers last. If this call is interrupted, the client inspects the containers
+    // to find out whether it must repeat the call.
     for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });
   } finally {
     await lock.release(nodeId);

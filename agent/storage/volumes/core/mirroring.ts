@@ -137,7 +137,10 @@ export function isInSyncOn(register: Register, nodeId: string): boolean {
  */
 export type MirrorState = "in sync" | "catching up" | "missing" | "unconfirmed";
 
-/** Returns the state of a copy, as far as this node can know it. */
+/**
+ * Returns whether a volume's copy is in sync, catching up, missing or unconfirmed, as far as this node can
+ * know.
+ */
 export function mirrorState(
   { isInSync, nodeId }: MirrorCopy,
   { register, reach }: { register: Register; reach: NodeReach },

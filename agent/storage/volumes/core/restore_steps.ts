@@ -63,8 +63,8 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
 export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskImage): Register {
   const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName };
   const before = value.mirroring ?? SINGLE_IMAGE;
-  // An image that came from another volume still has that volume's epoch in its version stamp, so continue
-  // with a higher epoch.
+  // A disk image that was restored from another volume's backup has that volume's epoch in its version stamp.
+  // Choose a higher epoch, so that new writes count as newer.
   const epoch = Math.max(value.epoch, (stamp?.epoch ?? 0) + 1);
   const mirroring = {
     ...before,

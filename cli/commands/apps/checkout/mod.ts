@@ -57,8 +57,8 @@ export async function checkout(
   const root = new RootAccess(options.dataDir, application);
   const isNewHomeNode = home !== undefined && known.folders?.home !== undefined;
   if (isNewHomeNode) requireClosedDirectory(home.folder, { root, action });
-  // If the application was removed, its managed directories still exist, but the project files that the
-  // cluster stored for it do not.
+  // Fetch the project files that the cluster has stored. Skip that when moving a removed application to a new
+  // home node: its managed directories still exist, but its stored project files do not.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;

@@ -28,7 +28,10 @@ export interface MigrationRecovery {
 
 /** What is needed to resolve a journal. */
 export interface Recovering {
-  /** Called only for the journal of a migration. */
+  /**
+   * Loads the code that recovers an interrupted migration from or to Docker. Called only if the undo journal
+   * belongs to such a migration.
+   */
   loadRecovery(): Promise<MigrationRecovery>;
   io: Io;
 }

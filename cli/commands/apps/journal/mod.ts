@@ -105,8 +105,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
   }
 
   /**
-   * Marks the journal as finished, with nothing left to undo. If the journal is disposed without this call,
-   * the cleanup process undoes the changes.
+   * Marks the undo journal as finished, with nothing left to undo. If the journal is disposed without this
+   * call, the cleanup process undoes the deployment's changes.
    */
   async end(outcome: "succeeded" | "failed"): Promise<void> {
     if (this.#file === undefined) return;

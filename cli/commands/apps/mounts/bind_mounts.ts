@@ -25,7 +25,7 @@ import { rootAccess } from "../deployment/root.ts";
 /** An entry that must be added to the node's mount allowlist for the application. */
 export interface Allowance {
   readonly entry: string;
-  /** The source path of the mount that needs the entry. */
+  /** The source path of the mount that needs the allowlist entry. */
   readonly source: string;
 }
 

@@ -282,7 +282,8 @@ export async function removeUnneededDockerBlock(
       `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" migrates it back to Docker`,
     ]));
   } catch (error) {
-    // If Docker is not running, leave the project blocked. A later "hypercore down" tries again.
+    // If Docker is not running, leave the placeholders that keep it from starting the project. A later
+    // "hypercore down" tries again to remove them.
     if (isEngineStopped(error as Error)) return;
     await io.err(formatLines([`warning: Docker may be unable to start ${application}: ${reasonOf(error)}`]));
   }

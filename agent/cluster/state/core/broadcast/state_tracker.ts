@@ -395,7 +395,7 @@ export class FetchPlan {
    * are due.
    */
   readonly #times = new TimerHeap();
-  /** Ids of the nodes whose fetch is due, in the order in which the fetches start. */
+  /** Ids of the nodes whose state is due to be fetched, in the order in which the fetches start. */
   readonly #ready = new Set<string>();
   /** Running fetches by node id, in order of their start. The first one is the next to time out. */
   readonly #underWay = new Map<string, Need>();

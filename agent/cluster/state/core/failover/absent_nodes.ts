@@ -86,7 +86,10 @@ export class AbsentNodes {
     }
   }
 
-  /** Returns the instance of a workload that is still presumed to run, if any. */
+  /**
+   * Returns a workload's instance on a node whose state is unknown, as derived from the stored spawn request.
+   * Returns undefined if there is none, or if the workload was stopped.
+   */
   presumed(id: string): Instance | undefined {
     const { requests, table, tombstones } = this.#context;
     const nodeId = this.#presumed.get(id);

@@ -412,8 +412,9 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Returns the highest-ranked instance of a workload that is on a failed node or was evicted. Returns
-   * undefined if a reachable node has an instance that it has not evicted, whatever the instance's status.
+   * Returns the instance of a workload that needs to fail over: the highest-ranked one that is on a failed
+   * node or was evicted. Returns undefined if a reachable node still has an instance, in any status, and has
+   * not evicted it.
    */
   #best(id: string): Instance | undefined {
     const { instances, selfId, table } = this.#context;

@@ -59,9 +59,9 @@ export interface FailureDetectorOptions {
 interface Watch {
   view: NodeView;
   /**
-   * Why the local node monitors this node. `watcher`: it is one of the few nodes that always do, and tells
-   * all nodes by gossip if heartbeats are missing. `once`: the node is only suspected, and monitoring stops
-   * as soon as it is heard from.
+   * Why this node monitors the other node. `watcher`: this node is one of its few regular monitors, and tells
+   * all nodes by gossip if heartbeats are missing. `once`: the other node is suspected of having failed, and
+   * is monitored only until it is heard from.
    */
   role: "watcher" | "once";
   /** Since when the monitored node has been silent, in monotonic milliseconds. */
@@ -112,7 +112,7 @@ export class FailureDetector {
     this.#options = options;
   }
 
-  /** Number of watched nodes. */
+  /** Number of nodes whose heartbeats this node monitors. */
   get size(): number {
     return this.#watches.size;
   }
