@@ -473,8 +473,9 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
   if (files.length > limits.MAX_FILES) {
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
-  // An application's file may share its target with a volume mount, as the initial content of a file in that
-  // volume, or with a share, as its mount options. A secret may not, because it must never be written to disk.
+  // An application's file may have the same target as a mount in two cases: it is the initial content of a
+  // file in a volume, or it holds the mount options of a network share. A secret may not, because it must
+  // never be written to disk.
   const seeded = files.filter(({ record, isDirectory }) => CONTENT.test(record) && !isDirectory).map((
     { target },
   ) => target);

@@ -14,7 +14,7 @@ export function splitVolume(value: Value): VolumeText {
   const parts = text.split(":");
   // Compose ignores a third part that is a path, as it does any unknown option.
   if (parts.length === 3 && parts.slice(1).every((part) => part.startsWith("/"))) parts.pop();
-  // The options never begin with a slash, the target always does.
+  // The last part holds the options, unless it begins with a slash. In that case it is the target path.
   const options = parts.length > 1 && !parts.at(-1)!.startsWith("/") ? parts.pop()!.split(",") : [];
   const [target, source] = [parts.pop()!, parts.join(":")];
   if (!target.startsWith("/") || parts.length > 1) {

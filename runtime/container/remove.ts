@@ -78,8 +78,8 @@ export async function removeContainer(
       await context.ownDisks.release(id);
       if (keptName !== undefined) await keepDisk(context, id, { name: keptName, nowMs: Date.now() });
       else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
-        // Delete the disk image now to free its space at once. Errors are ignored, because the removal of the
-        // snapshot handles the same errors and also deletes the image.
+        // Delete the container's disk image now, to free its space at once. If the snapshot cannot be looked
+        // up, skip this: removing the snapshot below deletes the image too, or reports the error.
         await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
       }
       await removeSnapshot(context, id, signal);

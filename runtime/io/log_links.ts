@@ -28,7 +28,7 @@ export class LogLinks {
     for (const link of namesIn(this.#dir)) this.#links.set(link.replace(/^.*@|\.log$/g, ""), link);
   }
 
-  /** Ids of the containers that have a link. */
+  /** Ids of the containers whose log has a symbolic link in this directory. */
   get ids(): string[] {
     return [...this.#links.keys()];
   }

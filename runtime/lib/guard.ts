@@ -3,10 +3,7 @@ import { AbortScope, sleep } from "./async.ts";
 export interface GuardOptions {
   /** Checks that are repeated every `everyMs` while the work runs. A check throws to abort the work. */
   checks: readonly { everyMs: number; check: (signal: AbortSignal) => Promise<void> }[];
-  /**
-   * Called after a check has failed, to release anything that the work may be blocked on despite the abort
-   * signal.
-   */
+  /** Called after a check has failed, to unblock work that does not react to the abort signal. */
   unblock?: () => Promise<void>;
   signal: AbortSignal;
 }

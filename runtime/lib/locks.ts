@@ -168,8 +168,8 @@ export class Semaphore {
 }
 
 /**
- * Fairness limit of {@linkcode Slots}: a client gets another slot only while it holds fewer than this many
- * slots per free slot.
+ * Keeps one client from taking all {@linkcode Slots}: a client gets another slot only while it holds fewer
+ * than this many times the number of free slots.
  */
 const HELD_PER_FREE = 4;
 

@@ -67,8 +67,9 @@ export interface ManagedDirectory extends VolumeAtPath {
    */
   successor?: string;
   /**
-   * Whether the replaced directory has had its first search for files that were changed after being copied
-   * into the volume. That search runs before the shells that are still in the directory are cut off.
+   * Whether the old directory, which the managed directory has replaced, has been searched once for files
+   * that changed after they were copied. Shells that are still inside the old directory lose access only
+   * after that search.
    */
   isSearched?: boolean;
   /** Current path of the managed directory, if one of its ancestors was renamed. */

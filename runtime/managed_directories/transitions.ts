@@ -127,8 +127,8 @@ export class ManagedDirectoryTransitions {
   }
 
   /**
-   * Replaces a managed directory's mounts and the empty directory beneath them with the given directory, or
-   * with nothing. If the given directory is missing, an earlier attempt has already moved it.
+   * Removes a managed directory's mounts and the empty directory beneath them, and moves `directory` to that
+   * path, if it is given. If `directory` does not exist, an earlier attempt has already moved it.
    */
   async #vacate(managed: ManagedDirectory, directory?: string): Promise<void> {
     const mounts = this.#mounts;

@@ -77,7 +77,7 @@ export class PrimaryStack implements Primary, Disposable {
   /** Frees the space of deleted files. Each mount gets a new trimmer. */
   #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
-  /** Keeps two calls from advancing the same peer's dirty bitmap concurrently. */
+  /** Serializes the updates of each mirror's dirty bitmap, by mirror id. */
   readonly #bitmaps = new KeyedLock();
   /** Aborts all calls in progress when the volume is unmounted. */
   #calls = new AbortController();
@@ -316,8 +316,9 @@ export class PrimaryStack implements Primary, Disposable {
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
     await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
-    // Write a new version stamp at the end of the enlarged images. This also waits for any pending write of a
-    // stamp at their old end, which must not land after the file system has grown into that space.
+    // Write a new version stamp at the end of the enlarged disk images. This also waits for any pending write
+    // of a stamp at the old end, which would otherwise corrupt the file system once it has grown into that
+    // space.
     await this.#stamper.advance(scope.signal);
     return await this.#fileSystem.grow(sizeBytes, scope.signal).finally(() =>
       this.#fileSystemState.invalidate()

@@ -190,8 +190,9 @@ export class VethLinks {
   }
 
   /**
-   * Repairs or recreates a link if anything of it is missing, and watches the link from now on. Returns
-   * whether anything was missing. `listing` may predate the link.
+   * Repairs or recreates a container's veth pair if any part of it is missing, and watches it from now on.
+   * Returns whether anything was missing. `listing` may be older than the veth pair, so it is refreshed
+   * before any repair.
    */
   async restore(
     link: VethLink,

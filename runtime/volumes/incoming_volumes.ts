@@ -114,10 +114,10 @@ export class IncomingVolumes {
   }
 
   /**
-   * Removes the partly received volumes of abandoned moves once their retention period is over, by renaming
-   * them. Returns a function that deletes their data, which may take long. If it is not called, {@linkcode
-   * VolumeStore.clean} deletes the data later. Keeps the copies of moves whose outcome is still open, because
-   * they may have the newest data.
+   * Cleans up the partly received volumes of abandoned moves, once their retention period is over. Only
+   * renames them, and returns a function that deletes the data, which may take long. If that function is not
+   * called, {@linkcode VolumeStore.clean} deletes the data later. Keeps the volumes of moves whose outcome is
+   * unknown, because they may have the newest data.
    */
   async clean(nowMs: number): Promise<() => Promise<void>> {
     const deletions: (() => Promise<void>)[] = [];

@@ -18,8 +18,8 @@ const INSTANCE_HEADER = "hypercore-instance";
 const CLONE_TRAILER = "hypercore-clone";
 
 /**
- * A calling agent is checked for being a clone by asking the agent at its node's gossip address for its
- * instance id. If that got no response, it is repeated after this time, in milliseconds. The calls are
+ * Delay before a clone check is repeated if it got no response, in milliseconds. The check calls the agent at
+ * a node's gossip address, and compares its instance id with that of the caller. The caller's calls are
  * accepted in the meantime.
  */
 export const RECHECK_MS = 5_000;

@@ -312,7 +312,7 @@ export class Subnets {
   async #keepOrMove(nameOf: (nodeId: string) => string): Promise<void> {
     const { config, nodeId, own, records } = this.#options;
     if (this.#isMoving) return;
-    // Publish this node's claim again, because another member may have removed or replaced the record.
+    // Publish this node's subnet again, because another member may have removed or replaced its record.
     await records.put(nodeId, own.stored);
     await this.#publishChosenPool();
     const { claims, pool } = records;

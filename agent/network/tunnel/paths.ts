@@ -173,7 +173,8 @@ export class Paths {
     }
     path.probedMs = nowMs();
     if (mtu === 0) {
-      // Verifies the local tunnel configuration after the first miss, because the fault may be on this node.
+      // After the first unanswered probe, check this node's own tunnel configuration, because the fault may
+      // be here.
       if (path.misses++ === 0) tunnel.verify();
       return;
     }

@@ -410,7 +410,7 @@ export class NodeLoss {
         return promoteOutdated(register, { copy: mirror!, stamp, nowMs: Date.now() })(current);
       }
       if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
-      // Change nothing if the volume has gained an in-sync mirror that the plan did not know about.
+      // Do not discard the volume if it has gained an in-sync mirror since the recovery was planned.
       if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
       if (isGone(volume)) return { ...remove(current, nodeId)(current)!, discardedAtMs: Date.now() };
       return current.copyId === "" ? undefined : abandon(current);

@@ -71,7 +71,7 @@ export interface CoordinatorOptions extends ResticNode, ClusterSources {
 
 /** One attempt to back up the cluster. */
 interface Attempt {
-  /** Sequence number of the attempt, counted from 1 since the agent started. */
+  /** Sequence number of this backup attempt, counted from 1 since the agent started. */
   number: number;
   /**
    * Number of the earliest backup attempt whose volume snapshots this attempt reuses. Equal to `number` if it

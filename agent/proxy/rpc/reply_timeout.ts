@@ -24,7 +24,8 @@ export function setReplyTimeout(
   let firstStarvedMs: number | undefined;
   const timer = setInterval(() => {
     passedMs += STEP_MS;
-    // Reads the CPU wait time lazily, because most replies arrive before the first step.
+    // Read the time spent waiting for a CPU only at the first tick of the timer. Most replies arrive earlier,
+    // and never need that reading.
     firstStarvedMs ??= starvedMs();
     if (passedMs < timeoutMs || passedMs - (starvedMs() - firstStarvedMs) < timeoutMs) return;
     clearInterval(timer);

@@ -70,8 +70,9 @@ export class HostRules<Target> {
     const mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
     const guards = this.#rules.filter(({ rule, target, requested, forwarded }, at) =>
       isProtected(rule) && (at === index || (at < index && mayBeRequested(requested)) ||
-        // Also apply the protections of another rule of the same service if it covers the forwarded path.
-        // Because prefixes are stripped, two different request paths can reach the same path of the service.
+        // Also apply the protections of another rule of the same service if it matches the path that the
+        // service receives. Rules can strip prefixes, so two different request paths can reach the same path
+        // in the service.
         (target === chosen.target && compareRules(forwarded, chosen.forwarded) < 0 &&
           mayBeForwarded(forwarded)))
     );

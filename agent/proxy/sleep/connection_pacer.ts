@@ -20,7 +20,7 @@ export const FIRST_HANDSHAKE_MS = 50;
 export class ConnectionPacer {
   readonly #handshakes = new Map<number, Semaphore>();
 
-  /** `untilMs` is the time at which the pacing stops, on a monotonic clock. */
+  /** `untilMs` is the time at which connections to the workload stop being limited, on a monotonic clock. */
   constructor(readonly untilMs: number) {}
 
   /**

@@ -145,8 +145,8 @@ export class ServiceJobs {
   }
 
   /**
-   * Checks the job's mounts, and records the volumes that the job is the first to write. If the user has
-   * chosen to keep or switch a mount's source, that choice applies only to this job.
+   * Checks the job's mounts, and records which volumes the job is the first to write to. A choice of the user
+   * to keep or switch a mount's source (`--mount-data`) applies only to this job.
    */
   async #guard(
     asked: Application,

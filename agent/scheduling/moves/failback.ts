@@ -272,8 +272,8 @@ export class Failback implements AsyncDisposable {
 }
 
 /**
- * Returns the key under which a group's failback is tracked. It includes the time at which root chose the
- * home node, so that a new choice discards the running delay.
+ * Returns the key under which the failback of a group of replicas and volumes is tracked. The key includes
+ * the time at which the home node was chosen, so that choosing it again restarts the failback delay.
  */
 function keyOf({ name }: HomeGroup, { application, askedAtMs }: Home): string {
   return `${application} ${name} ${askedAtMs}`;

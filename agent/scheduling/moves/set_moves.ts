@@ -18,8 +18,8 @@ export interface SetMovesOptions {
    */
   otherMembers(replica: Replica): readonly SetReplica[];
   /**
-   * Maximum wait for the other members to become healthy, in milliseconds. Defaults to {@linkcode
-   * MEMBER_WAIT_MS}.
+   * Maximum time to wait for the other replicas of a stateful set to become healthy before a move, in
+   * milliseconds. Defaults to {@linkcode MEMBER_WAIT_MS}.
    */
   waitMs?: number;
 }

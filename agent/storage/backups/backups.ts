@@ -173,8 +173,8 @@ export class Backups implements AsyncDisposable {
     }).catch((error) => {
       part.canceled.signal.throwIfAborted();
       if (error instanceof PauseTooLong) {
-        // Report the problem on the workloads regardless of who started this backup, because their periodic
-        // backups will fail too.
+        // Show this backup failure in the status of the volume's workloads, even if a user started the
+        // backup, because their periodic backups will fail in the same way.
         for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, { problem: error.message });
       }
       throw error;

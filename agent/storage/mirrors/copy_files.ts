@@ -21,8 +21,8 @@ const DIR = ".mirrors";
  */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
 /**
- * Prefix of the ids under which the block store knows draft disk images, which no register lists as a copy
- * yet. See {@linkcode CopyFiles.openDraft}.
+ * Prefix of the ids of disk images that are still being prepared, and are not yet listed as a copy of any
+ * volume. See {@linkcode CopyFiles.openDraft}.
  */
 const DRAFT = "new-";
 

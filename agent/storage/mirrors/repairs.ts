@@ -334,11 +334,11 @@ export class Repairs {
   }
 
   /**
-   * Returns whether a temporary copy, made to move a volume that has no mirrors, has finished its resync and
-   * is waiting for the workloads to stop.
+   * A volume without mirrors is moved by making a temporary copy on the target node. Returns whether that
+   * copy has finished its resync, and now waits for the workloads to stop.
    *
-   * The copy does not join the in-sync set yet. If its node failed, writes would be blocked until a majority
-   * of voters had dropped it, and such a volume should work without a majority.
+   * Until then, the copy is not marked as in sync. Otherwise a failure of its node would block writes until a
+   * majority agreed to drop it, and a volume without mirrors must work without a majority.
    */
   #awaitsStop(id: string): boolean {
     const mount = this.#mount;

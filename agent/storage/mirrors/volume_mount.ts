@@ -154,8 +154,8 @@ export class VolumeMount {
   }
 
   /**
-   * Whether the mount has been waiting for a mirror's data for a while, although the mirrors could serve the
-   * volume without this node's copy.
+   * Whether the volume should fail over to a mirror. That is so if this node has long been fetching a
+   * mirror's data in order to mount the volume, while the mirrors could serve it without this node.
    */
   get shouldFailOver(): boolean {
     const { fetching, value } = this;

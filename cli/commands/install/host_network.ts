@@ -17,8 +17,9 @@ const NETWORK_MANAGERS = [
     of: "/etc/NetworkManager",
     service: "NetworkManager.service",
     path: "/etc/NetworkManager/conf.d/hypercore.conf",
-    // Use both `unmanaged-devices` and `managed`. Another file can override the first, and reloading
-    // NetworkManager 1.52 does not apply the second to existing interfaces.
+    // Mark the interfaces as unmanaged in two ways, because each can fail. Another file can override
+    // `unmanaged-devices`, and a reload of NetworkManager 1.52 does not apply `managed=0` to existing
+    // interfaces.
     text: `${HEADING}\n[keyfile]\nunmanaged-devices+=interface-name:${INTERFACES}\n\n` +
       `[device-hypercore]\nmatch-device=interface-name:${INTERFACES}\nmanaged=0\n`,
   },

@@ -104,8 +104,8 @@ function destinationOf(
   if (isSelf && api !== undefined) return withUser(api, options);
   const host = address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
   const isOwnApi = isSelf && ownAddresses.length > 0 && isLoopback(bareHost(apiUrl(options)));
-  // This is only a guess, which the node id confirms later: a loopback address proves nothing, and a private
-  // address can also exist in another network.
+  // Return undefined if the node appears to be this machine. That is only a guess, which is confirmed later
+  // by the node id: a loopback address can be forwarded, and a private address can exist in several networks.
   if (isOwnApi || (ownAddresses.includes(host) && !isLoopback(host))) return undefined;
   if (isIP(host) !== 0 && /^[\da-f.:]+$/i.test(host)) return withUser({ login: host }, options);
   throw new CommandError(

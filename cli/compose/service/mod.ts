@@ -108,7 +108,8 @@ function checkTemplate({ section, template }: ServiceDraft): void {
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
   )
-    // An external volume in `shared_folders` is checked once it is known whether the volume is a share.
+    // Ignore `pinned` on volumes here. Whether an external volume may be listed in `shared_folders` is
+    // checked later, once it is known whether the volume is a network share.
     .map((mount) => mount.type === "volume" ? { ...mount, pinned: undefined } : mount);
   try {
     parseSpawn({ ...template, mounts }, { reservedPorts: new Set(), nodeName: "", isService: true });

@@ -24,7 +24,7 @@ export type DriverOptions = Partial<Record<"type" | "device" | "o", string>>;
 /** A share's address, and the record with its mount options. */
 type Share = Pick<ExternalShare, "source" | "readOnly" | "optionsRecord">;
 
-/** The note for a service that mounts a share. */
+/** The note for the user that a service which mounts a network share runs without a user namespace. */
 export const WITHOUT_USER_NAMESPACE =
   "to keep the owners of the share's files, the service runs without a user namespace, as in Docker: " +
   "its root is root on the node (userns_mode: host)";

@@ -17,8 +17,9 @@ tool() {
 
 free_mib() { echo $(($(stat -f -c '%a * %S' "$1") >> 20)); }
 
-# size_mib FILE WANTED: prints WANTED, or less if the directory has too little free space. ext4 survives
-# running out of space, but not a failed write to its image.
+# size_mib FILE WANTED: prints the size in MiB that the disk image FILE may have. That is WANTED, or less if
+# the directory has too little free space. ext4 can handle running out of space, but not a failed write to
+# its image.
 size_mib() {
   most=$((($(stat -c '%b * %B' "$1") >> 20) + $(free_mib .) * 9 / 10))
   echo $(($2 < most ? $2 : most))

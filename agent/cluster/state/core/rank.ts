@@ -143,9 +143,9 @@ export class OwnRank {
       this.#regainedMs = nowMs;
       return "regained";
     }
-    // A partition is detected one node at a time, so this node may already have been in a minority while it
-    // still counted a majority. Treat the workloads that it rescheduled shortly before as started without a
-    // majority too.
+    // This node has just lost the majority. A partition is detected one node at a time, so it may already
+    // have been cut off a little earlier. Treat the workloads that it rescheduled shortly before as having
+    // started without a majority.
     for (const [id, atMs] of this.#replacedMs) {
       if (atMs !== undefined && nowMs - atMs < QUORUM_REGAINED_MS) this.#mark(id, Rank.MINORITY, atMs);
     }

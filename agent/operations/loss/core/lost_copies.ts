@@ -10,8 +10,8 @@ import type { MirrorCopy, Register } from "../../../storage/volumes/core/registe
 import type { NodeInfo, Snapshot } from "./snapshot.ts";
 
 /**
- * A copy that is not in sync, but contains a file system in the state that a power cut at or after the time
- * of `stamp` would have left.
+ * A copy of a volume that is out of sync but still usable. It contains the file system as a power cut would
+ * have left it, at or after the time of `stamp`.
  */
 export interface OutdatedCopy {
   mirror: MirrorCopy;

@@ -132,8 +132,8 @@ export class Deployer {
    */
   protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
     const before = baseOf(currentOf(name, { ...this.#options, action: `deploy "${name.slice(0, 64)}"` }));
-    // The client calls this before it has translated the bind mounts of managed directories to their volumes.
-    // So add the volumes that back those directories.
+    // Add the volumes behind the application's managed directories. The client does not list them, because it
+    // makes this call before it translates bind mounts to volumes.
     const managed = this.#options.store.folders(name).rootMounts
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
     const volumes = [...undeclared.volumes, ...managed.map(({ mount }) => mount!.source)];

@@ -131,7 +131,10 @@ export class Drafter {
     };
   }
 
-  /** Returns the plan of a draft, with its notes and warnings. */
+  /**
+   * Returns the plan that is shown to the user for a revision that is not stored yet, with its notes and
+   * warnings.
+   */
   async plan(
     { name, current, asked, revision, key, changes, images, dataWarnings }: Draft,
     options: ApplyOptions,

@@ -168,7 +168,9 @@ export class AppMemory {
     return this.#busy.has(step);
   }
 
-  /** Records the result of a step; `failure` is absent after a success. */
+  /**
+   * Records the result of a rollout step, such as starting a replica. `failure` is absent after a success.
+   */
   done(step: string, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
     this.#busy.delete(step);
     this.release(step);

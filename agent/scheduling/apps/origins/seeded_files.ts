@@ -116,8 +116,8 @@ export async function inspectOwnFile(
   { volume, path }: SeededFile,
   manager: SeededFilesOptions["manager"],
 ): Promise<{ isWritten: boolean; digests: string[] }> {
-  // Never compare files in a managed directory. Any token could name such a file in a deployment, and use the
-  // answer to test guesses about its content.
+  // Refuse to inspect files in a managed directory. Otherwise a client with any API token could name such a
+  // file in a deployment, and use the answer to test guesses about its content.
   if (isOfManagedDirectory(volume)) {
     throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
   }

@@ -20,8 +20,9 @@ export const KEEP_VERDICT_MS = 30_000;
  */
 export const GRACE_MS = 3_000;
 /**
- * Time after which a primary drops its unresponsive mirrors even though no witness has confirmed that the
- * fault is theirs, in milliseconds. If none of them has taken over by then, none is able to.
+ * Time after which a volume's primary drops its unresponsive mirrors, even if no third node has confirmed
+ * that they are at fault, in milliseconds. This is safe, because a mirror that could take over would have
+ * done so by then.
  */
 export const PATIENCE_MS = 60_000;
 /** Fractions of lost probes: a link is good up to `GOOD_LOSS`, and bad from `BAD_LOSS` on. */

@@ -1,6 +1,6 @@
 /**
- * Queries on what a register says about its volume's mirrors. The updates that change this state are in
- * agent/storage/mirrors/core.
+ * Functions that read the state of a volume's mirrors from its register, the volume's replicated state. The
+ * updates that change this state are in agent/storage/mirrors/core.
  *
  * @module
  */

@@ -126,16 +126,16 @@ export interface Mirroring {
    */
   minCopies?: number;
   /**
-   * The `minCopies` that a workload last requested. A deploy overrides `volume set` only if it requests a
-   * different number.
+   * The `minCopies` that a workload last requested. If an operator has changed `minCopies` with `volume set`,
+   * a deployment overrides that only if it requests a different number than this one.
    */
   requestedMin?: number;
   /** The size that the volume's file system should have, in bytes. */
   sizeBytes: number;
   /**
-   * The configured size in bytes, or `NO_LIMIT` if none is configured. It is less than `sizeBytes` if the
-   * volume had already grown beyond it. If the volume is a plain directory rather than a disk image, this is
-   * zero or absent.
+   * The volume's configured size in bytes, or `NO_LIMIT` if none is configured. It can be less than
+   * `sizeBytes`, if the volume was already larger when the size was set. Zero or absent if the volume is a
+   * plain directory.
    */
   limitBytes?: number;
   /**

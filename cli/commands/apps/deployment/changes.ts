@@ -5,7 +5,7 @@ import type { ProjectOptions } from "../../../options/mod.ts";
 /** Records the changes of a deployment, so that they can be undone even if the command dies. */
 export interface Journal {
   readonly changes: Changes;
-  /** Records a change, and resolves once it is on disk. */
+  /** Adds a change of the deployment to the undo journal, and resolves once it is on disk. */
   add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void>;
   /** Writes the deployment's recorded changes to the undo journal on disk. Throws `CommandError`. */
   save(): Promise<void>;

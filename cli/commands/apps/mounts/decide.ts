@@ -73,7 +73,10 @@ export interface PathRow {
   readonly facts: PathFacts | undefined;
   /** Whether no service writes to the path, to anything below it, or to a parent directory. */
   readonly isReadOnly: boolean;
-  /** The managed directory that contains the path. Set only for the kind `covered`. */
+  /**
+   * The managed directory that contains the path. Set only if the path is provided through a managed
+   * directory (the kind `covered`).
+   */
   readonly folder?: string;
   /**
    * Whether this is a bind mount (`real`) with a fallback: on other nodes, services get the copy that was

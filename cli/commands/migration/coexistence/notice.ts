@@ -111,8 +111,8 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const projects = projectsOf(docker);
   const folders = projectDirectories(deployment);
   const named = projectsNamed(application.name, { projects, folders });
-  // With `-p`, the user wants a second instance, so Docker projects with other names in this directory are
-  // ignored.
+  // If no Docker project has the application's name, look for projects with other names in this directory.
+  // Skip that if `-p` was given, because the user then wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
   const renewed = renewedSinceMigration(deployment);
   const copiesOf = (project: DockerProject) =>

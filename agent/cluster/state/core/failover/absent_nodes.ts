@@ -68,11 +68,11 @@ export class AbsentNodes {
   }
 
   /**
-   * After this agent starts, presumes that other nodes' mirrored workloads are running at their stored
-   * addresses until those nodes' states arrive, so that published ports stay open.
+   * Presumes that other nodes' workloads with mirrored volumes are running at their stored addresses, until
+   * those nodes' states arrive. This keeps their published ports open after this agent starts.
    *
-   * This also covers the times when such a node is not yet, or no longer, tracked as absent: before the first
-   * periodic check, and just after the node reconnects.
+   * The presumption also holds while such a node is not tracked as absent: before the first periodic check,
+   * and just after the node reconnects.
    */
   presume(): void {
     const { requests, selfId, table, touched } = this.#context;

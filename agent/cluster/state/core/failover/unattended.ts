@@ -12,8 +12,8 @@ import type { Instance } from "../instances.ts";
 import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts";
 
 /**
- * A mirrored workload whose node's agent is down, or is back but has not yet stayed up long enough. Times are
- * monotonic, in milliseconds.
+ * Tracks a workload with mirrored volumes while its node's agent is down, and until the agent has been up
+ * again for long enough. Times are monotonic, in milliseconds.
  */
 interface Case {
   nodeId: string;
@@ -28,8 +28,8 @@ interface Case {
   /** Number of times that the agent has started since this workload has been tracked. */
   starts: number;
   /**
-   * What the mirrors have reported during the agent's current outage. Set only on the nodes that would
-   * reschedule the workload.
+   * What the volumes' mirrors have reported about the workload's writes since its agent went down. Set only
+   * on the nodes that would reschedule the workload.
    */
   evidence?: Pick<Absence, "writes" | "isCutOff">;
   /** Time of the workload's latest write to its mirrors since the agent's outage was detected. */

@@ -164,8 +164,8 @@ export class AgentlessProxies {
   }
 
   /**
-   * Drops the relayed states of nodes that have since sent their state directly, and emits the probes that
-   * are due.
+   * Discards the states that peers had relayed for nodes that have since sent their state directly. Also
+   * starts the probes of those nodes' proxies that are due.
    */
   tick(): void {
     const { nowMs, table } = this.#context;

@@ -102,7 +102,10 @@ export class Witnesses {
     ];
   }
 
-  /** Records the response to a question of {@linkcode due}. `unreachable` are the nodes that the witness cannot reach. */
+  /**
+   * Records a node's answer on whether it can reach nodes that appear to have failed; see {@linkcode due}.
+   * `unreachable` lists the nodes that it cannot reach.
+   */
   answered({ nodeId, about }: WitnessQuestion, unreachable: readonly string[]): void {
     for (const id of about) this.#cases.get(id)?.answers.set(nodeId, unreachable.includes(id));
   }
