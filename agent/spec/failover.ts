@@ -76,7 +76,10 @@ export interface Absence {
    * if it crashed, stalled or is cut off.
    */
   agent: "stopped" | "failed";
-  /** Whether the node still writes to the workload's mirrors; see {@linkcode judgeWrites}. */
+  /**
+   * Whether the unreachable node still writes to the mirrors of the workload's volumes; see {@linkcode
+   * judgeWrites}.
+   */
   writes: "arriving" | "ceased" | "unknown";
   /** Whether the tunnel to the unreachable node's machine is down. */
   isCutOff?: boolean;

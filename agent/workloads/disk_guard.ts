@@ -39,8 +39,8 @@ const MIN_GROWTH = 0.01;
  */
 export const PATIENCE_MS = 2_000;
 /**
- * Maximum ratio of a workload's estimated growth to the actual drop in free space. A higher ratio means that
- * the workload has slowed down, so the estimate is discarded.
+ * Maximum ratio of the estimated growth of a workload's disk usage to the actual drop in the disk's free
+ * space. A higher ratio means that the workload now writes more slowly, so the estimate is discarded.
  */
 const MAX_OVERESTIMATE = 4;
 

@@ -421,7 +421,7 @@ export class PrimaryStack implements Primary, Disposable {
     this.#backs.disconnect();
   }
 
-  /** Whether the copy is mounted, and no change is in progress. */
+  /** Whether this copy of the volume is mounted, and no change to it is in progress. */
   get #isSettled(): boolean {
     return this.#changes.begun === this.#changes.ended && this.#fileSystem.isMounted;
   }

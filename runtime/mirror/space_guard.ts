@@ -42,7 +42,7 @@ export class SpaceGuard {
   readonly #image: Image;
   /** Fraction of the disk that must stay free. */
   readonly #floor: number;
-  /** Number of sectors that the image occupied when this agent began to watch it. */
+  /** Number of sectors that the mirror's disk image occupied when this agent began to watch its growth. */
   #firstSectors = Infinity;
 
   constructor(context: CopyContext, image: Image) {

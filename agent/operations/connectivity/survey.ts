@@ -48,7 +48,7 @@ export interface ProbePreconditions {
   hasTunnel(from: string, to: string): boolean;
 }
 
-/** Coordinates the probes of one check across several nodes. */
+/** Coordinates the network probes of one `hypercore check` across several nodes. */
 export class Survey {
   readonly #options: SurveyOptions;
 

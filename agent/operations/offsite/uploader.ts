@@ -146,8 +146,8 @@ export class Uploader implements AsyncDisposable {
       const errors = await this.#snapshotRest(held, { ...session, late });
       const staged = Array.from(this.#staged.values(), ({ saved }) => saved);
       await this.#copy(staged.filter(({ name }) => !late.has(name)), { ...session, held, late });
-      // Discard the staging repository after a restic error. It may be damaged, or may have filled the disk
-      // with unreferenced data.
+      // After a restic error, discard the local repository in which the backup is staged before its upload.
+      // It may be damaged, or may have filled the disk with unreferenced data.
       if (errors.some((error) => error instanceof ResticError)) await this.#discard();
       const lateVolumes = this.#withShared([...late], held).map(({ name }) => name);
       const volumes = staged.filter(({ name }) => !lateVolumes.includes(name));

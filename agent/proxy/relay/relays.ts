@@ -339,7 +339,7 @@ class Relay implements Occupant {
     this.#used = workload;
   }
 
-  /** Adds the connection to the load of the replica that has accepted it. */
+  /** Counts this connection toward the load of the replica that has accepted it, for load balancing. */
   occupy(load: Load): void {
     if (load.failures > 0) readmit(load);
     if (this.isClosed) return;

@@ -229,8 +229,8 @@ export class ProxyWorker {
     const { upstreams, workloads } = this.#context;
     const used = Array.from(this.#upstreams.keys(), (text): Upstream => JSON.parse(text));
     const addresses = used.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
-    // Must run before `upstreams.retain`, because it detects addresses that now belong to a different
-    // workload.
+    // `workloads.retain` must run before `upstreams.retain`, which relies on it to detect addresses that now
+    // belong to a different workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
     upstreams.retain(used);
   }

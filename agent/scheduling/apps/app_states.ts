@@ -222,8 +222,8 @@ export function keptText(
   { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
 ): string {
   const rollout = store.rollout(application)?.value;
-  // No service keeps its new version after a failed migration from Docker (`isWithheld`), because the whole
-  // application is removed.
+  // There is nothing to report unless the rollout has failed. Nor is there after a failed migration from
+  // Docker (`isWithheld`), because the whole application is then removed.
   if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
   const serving = store.revision(application, rollout.serving);
   const complete = lastComplete(rollout.serving, serving);

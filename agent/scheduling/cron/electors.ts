@@ -208,7 +208,9 @@ export class RunVotes {
     return { objection: "", taken: false };
   }
 
-  /** Returns the service through which other nodes ask for votes. */
+  /**
+   * Returns the RPC service through which other nodes ask for this node's vote on who starts a scheduled run.
+   */
   service(nowMs: () => number): ServiceImpl<typeof RunVoteService> {
     return {
       vote: async ({ scheduleId, dueMs }, context) => {

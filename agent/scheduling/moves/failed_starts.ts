@@ -159,8 +159,8 @@ export class FailedStarts implements AsyncDisposable {
       : users.some(({ id }) => id === request.workloadId);
     if (count < MAX_FAILURES && !(isUrgent && performance.now() - atMs >= REPEAT_MS)) return false;
     if (users.length === 0) return true;
-    // Do nothing while this node reports a fault (a condition). It then evicts its workloads, and the other
-    // nodes take the volumes over without its help.
+    // Do not hand the volumes over while this node reports a fault, such as a failing disk. It then evicts
+    // its workloads, and the other nodes take the volumes over without its help.
     return conditionsOf(self).length === 0 &&
       !users.some(({ phase }) => phase === "starting" || phase === "stopped");
   }

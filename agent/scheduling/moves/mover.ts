@@ -378,8 +378,8 @@ class GroupMove {
   }
 
   /**
-   * Moves the group and yields each step. If a member is unhealthy on the new node, moves the whole group
-   * back and throws the reason.
+   * Moves a group of workloads that share volumes, and yields each step. If one of them is unhealthy on the
+   * new node, moves the whole group back and throws the reason.
    */
   async *run(): AsyncGenerator<MoveStep> {
     const { workload: { id, nodeName }, members, minUptimeMs, signal, by } = this.#options;

@@ -294,7 +294,7 @@ export class OfferRanking {
     this.#refusals.set(nodeId, reason);
   }
 
-  /** Whether all queried nodes have responded. */
+  /** Whether all nodes that were asked whether they can run the workload have responded. */
   get isSettled(): boolean {
     return this.silent().length === 0;
   }

@@ -16,8 +16,8 @@ import { randomId } from "../volumes/vote_store.ts";
  */
 const DIR = ".mirrors";
 /**
- * Pattern of a copy's file name: the volume id, the copy id, and the generation and epoch for which the copy
- * was made.
+ * Pattern of the file name of a volume's copy: the volume id, the copy id, and the volume's generation and
+ * epoch for which the copy was made.
  */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
 /**

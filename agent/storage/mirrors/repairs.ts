@@ -194,8 +194,8 @@ export class Repairs {
    * throws.
    */
   async run(): Promise<void> {
-    // Drop the copy on the move's source node once the workloads run here. A volume without mirrors must not
-    // depend on that node, which may be shut down next.
+    // After a move, drop the copy on the source node once the workloads run here. A volume that is not meant
+    // to have mirrors must not depend on that node, which may be shut down next.
     if (
       this.#movePeer?.role === "source" && isSingleImage(this.#mount.value) &&
       this.#groupUsers().some(({ phase }) => ["running", "sleeping", "stopped"].includes(phase))

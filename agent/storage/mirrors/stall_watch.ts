@@ -10,7 +10,10 @@ import type { VolumeMount } from "./volume_mount.ts";
  * dead mirror is dropped sooner, so it does not cause this state.
  */
 export const STALLED_MS = 12_000;
-/** Matches the prefix of a volume's error message that only repeats that it accepts no writes. */
+/**
+ * Matches the generic start of a volume's error message, which only says that the volume accepts no writes,
+ * before the actual reason.
+ */
 const PREAMBLE = /^(its writes are blocked: )?(Cannot use volume "[^"]*": )?/;
 
 /**

@@ -338,9 +338,9 @@ export class VolumeMount {
   }
 
   /**
-   * Adds a mirror that has finished its resync to the in-sync set. Returns false if it has missed writes
-   * since, which happens when another mirror joins first. `signal` must be the signal of the resync's
-   * {@linkcode whileOpen} scope.
+   * Adds a mirror that has finished its resync to the volume's in-sync copies. Returns false if it has missed
+   * writes since the resync, which happens when another mirror is added first. `signal` must be the signal of
+   * the resync's {@linkcode whileOpen} scope.
    */
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<boolean> {
     return this.#turn.runExclusive(async () => {

@@ -54,7 +54,10 @@ export class Handover implements VolumeHandover {
     );
   }
 
-  /** Deletes a released copy after the new primary has confirmed that it has the volume. */
+  /**
+   * Deletes this node's copy of a volume that has moved away, after the new primary has confirmed that it has
+   * the volume.
+   */
   async discard(name: string): Promise<void> {
     const { store, copies } = this.#options;
     await copies.lock.run(name, async () => {

@@ -381,8 +381,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Deletes a volume of this node and its data. The volume must not be mounted. If no majority of its voters
-   * responds, throws `unavailable` and deletes nothing.
+   * Deletes a volume of this node and its data. The volume must not be mounted. If no majority of the nodes
+   * that vote on its state responds, throws `unavailable` and deletes nothing.
    */
   async remove(name: string): Promise<void> {
     const { copies } = this;

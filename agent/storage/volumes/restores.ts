@@ -179,8 +179,8 @@ export class Restores {
   }
 
   /**
-   * Restores the data of volumes that have no current copy, and then calls `commit` with the changes to their
-   * registers.
+   * Restores the data of volumes that have no current copy. Then calls `commit` with the changes to the
+   * volumes' replicated state that make the restored data current.
    */
   async #restore(
     restores: readonly Restore[],

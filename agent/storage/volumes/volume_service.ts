@@ -213,7 +213,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       signal: context.signal,
     });
     // Do not show a mirror as in sync if it has no connection from its primary (its NBD export is closed).
-    // Its node may have rebooted, possibly from a disk snapshot, and the primary may not have dropped it yet.
+    // The mirror's node may have rebooted, possibly from a disk snapshot, and the primary may not have
+    // noticed yet.
     for (const { id, node, copies = [] } of response.volumes.filter(({ path }) => path !== "")) {
       for (const copy of copies) {
         if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";

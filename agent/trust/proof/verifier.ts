@@ -105,7 +105,7 @@ class LogVerifier {
     return false;
   }
 
-  /** Returns the verdict. Call this after the last line. */
+  /** Returns the result of verifying the proof log. Call this after the last line. */
   finish(): ProofVerdict {
     if (this.#verdict !== undefined) return this.#verdict;
     const { lastHash, announced, wantedHash } = this.#options;

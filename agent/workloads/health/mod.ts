@@ -68,8 +68,8 @@ export class HealthChecks implements AsyncDisposable {
    */
   follow(workload: Workload): void {
     const { id, phase, container, spec, record } = workload;
-    // A workload that has gone to sleep need not prove any longer that it stays up. It worked until then, and
-    // its next request must not wait for that.
+    // A moved workload without a health check must normally stay up for a while before it gets requests. End
+    // that wait once it has gone to sleep: it worked until then, and its next request must not be delayed.
     if (phase === "sleeping") workload.probationMs = 0;
     const watch = this.#watches.get(id) ?? (workload.probationMs > 0 ? this.#probations.get(id) : undefined);
     const isRunning = phase === "running" && container !== undefined;

@@ -8,7 +8,10 @@ import { stopWorkload } from "../stopper.ts";
 import type { Hold, Successor, Workload } from "../workload.ts";
 import { usersOfAny, volumesOf } from "../workload_volumes.ts";
 
-/** Retry delay for the write that stores a workload's handover, in milliseconds. */
+/**
+ * Delay before retrying the write which records that a workload was handed over to another node, in
+ * milliseconds.
+ */
 const STORE_AGAIN_MS = 1_000;
 /** Codes of errors after which it is unknown whether a write was applied. */
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];

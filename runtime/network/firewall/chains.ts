@@ -56,7 +56,7 @@ export interface BaseChain {
   rules: ReadonlyMap<string, readonly Rule[]>;
 }
 
-/** What a chain may do with a packet. */
+/** What a firewall chain may do with a packet. */
 export interface PredictedOutcome {
   mayPass: boolean;
   /**

@@ -94,8 +94,8 @@ export class Gate implements SleepGate {
   constructor(readonly address: string, private readonly options: GateOptions) {}
 
   async use(): Promise<ForwardedActivity> {
-    // Count the held packets before measuring too, because a packet that passes during the measurement may be
-    // missing from the kernel's figures.
+    // Count the packets that are being held back both before and after the measurement. A packet that is
+    // released during the measurement may otherwise be counted neither here nor by the kernel.
     const before = this.#held.size;
     const { inUse, idleMs } = await this.options.measure();
     return { inUse: inUse + Math.max(before, this.#held.size), idleMs };

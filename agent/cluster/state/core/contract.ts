@@ -174,7 +174,10 @@ export interface MachineProbe {
   endMs: number;
 }
 
-/** Result of the effect `ask-mirrors`. */
+/**
+ * What the mirrors report about whether an unreachable primary still writes to them. This is the result of
+ * the effect `ask-mirrors`.
+ */
 export interface PrimaryReport {
   workloads: readonly MirrorReport[];
   /** Whether the network tunnel to the unreachable node is down. */
@@ -228,7 +231,7 @@ export interface StateClaim {
   nodeId: string;
   /** The signed bytes. */
   bytes: Uint8Array;
-  /** The state without workloads. */
+  /** The node's published state, without its workloads. */
   header: NodeStateResponse;
   /** Signature of `bytes`; empty if the state is unsigned. */
   signature: string;

@@ -219,8 +219,8 @@ export function virtualNetworkOf({ virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: C
 }
 
 /**
- * Returns a normalized copy of a claim with the given virtual address network. By default, the claim keeps
- * its own network.
+ * Returns a normalized copy of a node's subnet claim, with its network of virtual addresses set to
+ * `virtualNetwork`. By default, that network is left unchanged.
  */
 export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)): Claim {
   const { cidr, sinceMs, further = [] } = claim;

@@ -382,8 +382,8 @@ function probesUntilUnused({ hasSmallFrames, selfId, others }: ElectionInputs): 
 }
 
 /**
- * Returns the packets of the next probe. After an unanswered probe, the next probe is broadcast, and also
- * sent several times to the machine that responded last.
+ * Returns the packets with which to ask again who has the floating address. If the previous probe went
+ * unanswered, the next one is broadcast, and also sent several times to the machine that responded last.
  */
 function probesOf({ unanswered, mac }: Watch): AddressEffect[] {
   if (unanswered === 0 || mac === undefined) return [{ kind: "ask", mac }];

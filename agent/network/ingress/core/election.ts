@@ -28,7 +28,10 @@ export interface Reach {
 export interface ElectionState extends Reach {
   /** The node's eligibility to own the ingress, a value of {@linkcode FITNESS}. */
   fitness: number;
-  /** How much clients gain by connecting to this node, as computed by `affinityOf`. Absent if zero. */
+  /**
+   * A score for how much outside clients gain by connecting to this node rather than another, as computed by
+   * `affinityOf`. Absent if zero.
+   */
   affinity?: number;
   /**
    * The election term, set while the node owns the ingress. It is higher than the terms of all previous

@@ -168,9 +168,9 @@ function withFault(
   const about = { subject, name, service: service.name, kind, node, revision: 0 };
   const topic = topicOf(about);
   const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
-  // A new crash or failed health check continues an incident that has just ended. But not if this node could
-  // reach a majority of the cluster during only one of the two. What it saw without a majority must stay a
-  // separate record, so that other nodes' records can replace it.
+  // A new crash or failed health check continues an incident that has just ended. The exception is if this
+  // node had a majority during one of the two events but not the other. What it saw without a majority must
+  // stay a separate incident, so that other nodes' records can replace it.
   const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
     nowMs - last.endedAtMs < RELAPSE_MS &&
     (last.visibility === Visibility.MINORITY) === (visibility === Visibility.MINORITY);

@@ -84,8 +84,8 @@ export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Reg
 }
 
 /**
- * Returns the version stamp of a volume copy if the volume can be recovered from that copy. Otherwise,
- * returns the reason why not.
+ * Returns the version stamp of a volume copy, which says how recent its data is, if the volume can be
+ * recovered from that copy. Otherwise, returns the reason why it cannot.
  */
 function usableStamp(
   { id, nodeId }: MirrorCopy,

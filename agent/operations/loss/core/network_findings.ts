@@ -37,7 +37,10 @@ export interface Failure {
 /** A firewall rule that blocks needed traffic, together with the node that has the rule. */
 type Cause = readonly [NodeInfo, Block];
 
-/** Returns the findings of the topics `port`, `tunnel`, `network` and `firewall`. */
+/**
+ * Returns the check results about the network, which have the topics `port`, `tunnel`, `network` and
+ * `firewall`.
+ */
 export function networkFindings(snapshot: Snapshot): Finding[] {
   const nodes = [...snapshot.nodes.values()];
   const all = failuresOf(snapshot);

@@ -289,7 +289,8 @@ function keep(
 }
 
 /**
- * Returns a step to update the global services of the serving revision if their set of nodes should change.
+ * Returns a step that adapts the serving revision's global services (one replica per node), if they should
+ * now run on a different set of nodes.
  */
 function followNodes(situation: Situation): AppStep[] {
   const { serving, instances, memory, nowMs } = situation;

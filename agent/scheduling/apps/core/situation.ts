@@ -188,8 +188,9 @@ export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): str
 }
 
 /**
- * Returns the id of a replica's slot; see {@linkcode slotId}. A global replica's slot is identified by its
- * node, so that the replica finds its volumes again whenever it is restarted there.
+ * Returns the id of a replica's slot, the position in its service that later replicas inherit; see {@linkcode
+ * slotId}. For a service with one replica per node, the slot is identified by the node, so that the replica
+ * finds its volumes again whenever it is restarted there.
  */
 export function slotIdOf(application: string, { release, slot, node }: DesiredReplica): string {
   return slotId({ application, service: release.service!.name, slot: node?.id ?? slot });

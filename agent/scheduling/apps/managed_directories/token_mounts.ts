@@ -208,8 +208,8 @@ function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folde
 }
 
 /**
- * Returns whether a mount is on the same node as the mount that root granted. This matters because a former
- * home node still allows that path.
+ * Returns whether a requested mount is on the same node as the mount that root has allowed. Comparing the
+ * paths is not enough, because a node on which the project used to be still allows that path.
  */
 function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   // If the application is not tied to a project directory on a node, its mounts name no node, so there is

@@ -15,11 +15,11 @@ export const TAKE_BACK_MS = 10_000;
 /** What a workload's old node knows about it after an interrupted move has left the workload stopped. */
 export interface StrandedState {
   /**
-   * The state of the volumes' new primary:
+   * The state of the node to which the volumes have moved:
    * - `answers`: it has just sent its state
    * - `silent`: it has not responded, but counts as live
    * - `failed`: it became unreachable during the move
-   * - `down`: it is unreachable, perhaps only because the old node has just started
+   * - `down`: it is unreachable, perhaps only because this node's agent has just started
    */
   holder: "answers" | "silent" | "failed" | "down";
   /**

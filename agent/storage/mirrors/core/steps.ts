@@ -127,7 +127,10 @@ export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0):
   };
 }
 
-/** Commits the conversion back to a plain directory. */
+/**
+ * Returns the update of a volume's replicated state that commits its conversion from a disk image back to a
+ * plain directory.
+ */
 export function endMirroring(primary: Primary): Update {
   return withCopies(primary, () => []);
 }

@@ -89,8 +89,8 @@ export interface Register {
    */
   leaseMs: number;
   /**
-   * Duration of a former primary's lease that may still be valid, in milliseconds. The new primary clears it
-   * after waiting that long.
+   * Duration of a former primary's lease on the volume that may still be valid, in milliseconds. The new
+   * primary clears this field after waiting that long.
    */
   priorLeaseMs: number;
   /** Id of the latest transaction that has committed. Empty if there was none. */
@@ -299,9 +299,9 @@ export function nextVote(stored: Vote | undefined, { base, ballot, value }: Vote
 }
 
 /**
- * Merges the votes of other voters into this voter's own vote. It replays their requests as if those had
- * arrived late, which Paxos allows at any time. The voter thus regains any lost state that another voter has,
- * without breaking a promise.
+ * Merges other nodes' Paxos votes on a volume's state into this node's own vote. It replays the requests
+ * behind those votes as if they had arrived late, which Paxos allows at any time. This node thus regains any
+ * lost state that another node has, without breaking a promise.
  */
 export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
   // Replay the Paxos promises after the accepted values. In the other order, a promise would make this voter

@@ -53,8 +53,9 @@ export function* changeInTransaction(
   stepId: string,
 ): Changes<TransactionOutcome> {
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
-  // Lock the first register before the others. Competing transactions meet there, and a node that finds
-  // another register locked can abort the transaction there.
+  // Lock the first volume's state before the others. Competing transactions then conflict on that volume
+  // first, and a node that finds one of the other volumes locked can abort the transaction through the first
+  // one.
   const first = yield* lockAll(changes.slice(0, 1), step);
   if (typeof first === "string") return first;
   const others = yield* lockAll(changes.slice(1), step);

@@ -56,7 +56,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
   }
 
   /**
-   * Writes the journal to disk, and starts the cleanup process. Throws {@linkcode CommandError} on failure.
+   * Writes the deployment's undo journal to disk, and starts the process that undoes the deployment if this
+   * command dies. Throws {@linkcode CommandError} on failure.
    */
   async begin(
     deployments: readonly Pick<Deployment, "project" | "options" | "action" | "io">[],

@@ -385,7 +385,8 @@ export class Failover implements RescheduleView {
     // Wait until the states of all live nodes are known, because one of them may already run the workload.
     if (isAbsent && !this.#context.knowsLiveNodes) return false;
     if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
-    // Warn here too, because an agent that starts in a minority never sees the loss of a majority.
+    // Warn about the missing majority here too. An agent that starts without a majority never loses one, so
+    // the usual warning would not appear.
     if (!rank.hasMajority && !this.#hasWarned) {
       const all = this.#context.headcount();
       if (!isMajority(all)) this.majorityLost(all);

@@ -82,7 +82,8 @@ export class Witnesses {
     for (const id of about) {
       const each = this.#cases.get(id)!;
       each.askedMs = nowMs;
-      // Discard the responses of witnesses that could still reach the node, because they may be outdated.
+      // Discard the earlier answers of nodes that could still reach the seemingly failed node, because those
+      // answers may be outdated.
       for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
     }
     // Prefer witnesses that have confirmed another failure, because opening a new connection costs far more
