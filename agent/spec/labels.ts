@@ -12,7 +12,7 @@ import type { Principal } from "../rpc/principal.ts";
 /**
  * Request header with which the CLI states that a deployment includes every label of the Compose files.
  * Version 0.4.0 of the CLI dropped some labels. This is a header and not a request field, because agents of
- * 0.4.0 reject unknown fields from scoped tokens.
+ * version 0.4.0 reject unknown fields from scoped tokens.
  */
 export const ALL_LABELS_HEADER = "hypercore-all-labels";
 

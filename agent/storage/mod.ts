@@ -174,8 +174,8 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
    */
   failedVolumes(): string[];
   /**
-   * Returns the names of the volumes that this node cannot mount until it has compared the copies, and that a
-   * mirror could serve at once.
+   * Returns the names of the volumes that this node cannot mount before it has compared its copy with the
+   * mirrors. Includes only volumes that a mirror could serve at once.
    */
   outdatedVolumes(): string[];
   /**

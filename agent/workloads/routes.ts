@@ -282,9 +282,9 @@ function urlAt(
 const [HTTP_PORTS, HTTPS_PORTS] = [[PLAIN_HTTP_PORT, 3000, 8000, 8008, 8080], [HTTPS_PORT, 8443]];
 
 /**
- * Returns a URL for one of these published TCP ports. The protocol is guessed from the port numbers, so the
- * result is a plain `HOST:PORT` unless the container port is a conventional HTTP(S) port or the host port is
- * 80.
+ * Returns a URL for one of these published TCP ports. The protocol is guessed from the port numbers. The
+ * result is a plain `HOST:PORT` unless the host port is 80, or the container port is a conventional HTTP(S)
+ * port.
  */
 export function publishedUrl(host: string, ports: readonly PublishedMapping[]): string {
   const sorted = ports.toSorted((a, b) => a.hostPort - b.hostPort);

@@ -27,7 +27,7 @@ export interface ReadFile {
 
 /**
  * Collects everything that the Compose files access outside the project or application, so that the user can
- * be asked for consent. Each such access is a `ExternalAccess`.
+ * be asked for consent. Each such access is an `ExternalAccess`.
  */
 export class AccessCollector {
   readonly #reaches = new Map<string, ExternalAccess>();

@@ -215,7 +215,10 @@ export class MergeRules {
     return false;
   }
 
-  /** Reports whether a node may return at another address without verification. */
+  /**
+   * Reports whether a known node may come back with a different address without being pinged first. That is
+   * so if it has left, or has been dead for long enough.
+   */
   #mayMove(node: Node): boolean {
     const { config, nowMs, self } = this.#ctx;
     if (node === self) return false;

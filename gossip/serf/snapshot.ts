@@ -135,7 +135,9 @@ export class SnapshotLog {
     return this.#bytes > Math.max(COMPACT_MIN_BYTES, this.#alive.size * COMPACT_MEMBER_BYTES);
   }
 
-  /** Returns a compacted snapshot. */
+  /**
+   * Returns the new content for a compacted snapshot file, which lists only the current members and clocks.
+   */
   compact(): string {
     let text = "";
     for (const [name, address] of this.#alive) text += `alive: ${name} ${address}\n`;

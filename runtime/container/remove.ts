@@ -66,7 +66,7 @@ export async function removeContainer(
           signal,
         }));
     } finally {
-      await detaching?.catch(() => {}); // only waits; a later step throws the error
+      await detaching?.catch(() => {}); // Only wait for the network's removal here. If it has failed, a later step throws the error.
     }
   }
   const labels = container === undefined ? {} : decodeLabels(container);

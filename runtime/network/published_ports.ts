@@ -51,7 +51,10 @@ const LOOP_HOP_IPV6 = "100::6863";
 /** Largest packet size that passes every tunnel, in bytes. */
 const MIN_MTU = 576;
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
-/** The nft expression that is the key of the sets of ports. */
+/**
+ * The nft expression for a packet's protocol and destination port, by which the sets of published ports are
+ * looked up.
+ */
 const TO_PORT = "meta l4proto . th dport";
 /**
  * IP protocol numbers for the elements of nft sets. Numbers are used because nft lists names only on machines

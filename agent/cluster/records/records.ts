@@ -328,8 +328,9 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Removes a revoked member's records from the table, and keeps them in the history of lost revisions: all
-   * of them, or only those whose key `isAffected` accepts. Records that another member has re-signed remain.
+   * Removes a revoked member's records from the table, and keeps them in the history of dropped versions.
+   * With `isAffected`, removes only the records whose keys it accepts. Records that another member has
+   * re-signed remain.
    */
   async dropOf(writer: string, isAffected: (key: string) => boolean = () => true): Promise<void> {
     const left = [...this.table.records].filter(({ key, version }) =>

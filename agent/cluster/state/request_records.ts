@@ -212,8 +212,8 @@ export class RequestRecords implements StoredRequests {
   }
 
   /**
-   * Returns the record values to write, by key. `present` contains the existing records that are kept, by
-   * workload id.
+   * Returns the records to write so that the spawn requests of this node's workloads are stored, as values by
+   * key. `present` contains the existing records that are kept, by workload id.
    */
   #changes(
     wanted: readonly WorkloadState[],

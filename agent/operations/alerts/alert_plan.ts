@@ -72,8 +72,8 @@ export class AlertPlan {
   }
 
   /**
-   * Forgets how long each problem has been present or resolved without being reported. Called when this node
-   * stops checking for a while.
+   * Resets the timers that delay the alerts about new and resolved problems. Called when this node stops
+   * checking for problems for a while.
    */
   reset(): void {
     this.#sinceMs.clear();

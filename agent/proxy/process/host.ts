@@ -130,7 +130,7 @@ export class ProxyHost {
     if (method === "start" || method === "ping") return Reflect.apply(this[method], this, args);
     const calls = this.#calls!;
     const result = this.#restored.then(() => Reflect.apply(calls[method as keyof ProxyCalls], calls, args));
-    if (method === "restore") this.#restored = result.catch(() => {}); // The agent gets the error.
+    if (method === "restore") this.#restored = result.catch(() => {}); // Later calls only wait for the restore. Its error reaches the agent through `result`.
     return result;
   }
 

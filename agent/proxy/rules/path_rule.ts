@@ -141,8 +141,8 @@ export function compareRules(...[a, b]: Paths[]): number {
 }
 
 /**
- * Returns the domain and path that a rule claims, such as `example.org/api`. No two rules may have the same
- * claim.
+ * Returns the domain and path that a routing rule matches, such as `example.org/api`. No two rules may match
+ * the same domain and path.
  */
 export function claimOf({ domain, path, match }: Pick<PathRule, "domain" | "path" | "match">): string {
   return match === "exact" ? `${domain}${path} (exact)` : `${domain}${path === "/" ? "" : path}`;

@@ -236,8 +236,8 @@ export class ProxyWorker {
   }
 
   /**
-   * Sets this node's identity for connections to other nodes, and opens the hop port for connections from them. If the port cannot
-   * be opened, the previous identity stays in use.
+   * Sets this node's identity for connections to other nodes' proxies, and opens the port for connections
+   * from them. If the port cannot be opened, the previous identity stays in use.
    */
   async setHop(identity: HopSettings): Promise<PortFailure[]> {
     try {

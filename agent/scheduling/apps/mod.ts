@@ -484,8 +484,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "excludedFolders privateLabels"),
         isListed: "refused",
       }),
-      // A project's fields need no limits for scoped tokens: only `checkout` reads them, and it does not
-      // trust them.
+      // A scoped token may send any values in the stored project's fields. Only the command `checkout` reads
+      // them, and it does not trust them.
       rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(DependencySchema, all("free", "service condition restart optional")),

@@ -170,8 +170,9 @@ export class Preflight {
             signal: subject.signal,
           });
           if (capacity !== undefined) freeCapacities.set(nodeId, capacity);
-          // Ignore the measured memory use if all old replicas stop first. Such an update adds no load, and
-          // may be the fix for a node that is out of memory.
+          // Take the measured memory use of the replicas into account, unless all old replicas stop before
+          // the new ones start. Such an update adds no load, and may be the fix for a node that is out of
+          // memory.
           if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
           for (const each of sharedData) shared.set(`${each.service} ${each.earlierService}`, each);
           warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));

@@ -31,8 +31,8 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
  */
 export const POLL_MS = 1_000;
 /**
- * How long a change that alters nothing waits for a service that is down, in milliseconds. This node's view
- * may be out of date.
+ * How long a deployment that changes nothing waits before it reports a service as down, in milliseconds. It
+ * waits because this node's view of the service may be out of date.
  */
 const RECOVERY_MS = 5_000;
 /**

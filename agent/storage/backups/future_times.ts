@@ -122,8 +122,8 @@ export class FutureTimes {
     const stored = [];
     for (const { volume } of open) {
       const catalogs = await repositories.catalogs(volume.id, run.signal);
-      // Postpone if a node with backups is unreachable. It would come back with the uncorrected times, and
-      // seem to have the newest backup.
+      // Postpone correcting the backups' timestamps if a node with backups is unreachable. It would come back
+      // with timestamps that still lie in the future, and would seem to have the newest backup.
       if (catalogs.length < backupRecords.places(volume.id).length) return POSTPONED;
       stored.push(...catalogs);
     }

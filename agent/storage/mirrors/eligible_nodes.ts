@@ -46,7 +46,10 @@ export interface GroupEligibility {
   ): Promise<EligibilityAnswer>;
 }
 
-/** What is known about one node's ability to run a group. The times are monotonic, in milliseconds. */
+/**
+ * What is known about whether one node could run a group of workloads that share volumes. The times are
+ * monotonic, in milliseconds.
+ */
 interface Answer {
   /** The node's latest answer to whether it could run the workloads. Absent if it did not respond. */
   eligible?: EligibilityAnswer;

@@ -390,8 +390,8 @@ export class HeldVolume {
   }
 
   /**
-   * Hands the volume over to a mirror if this node keeps failing to mount it with `min_copies` copies, and
-   * enough other nodes with copies are live to reach that number without this node.
+   * Hands the volume over to a mirror if this node keeps failing to mount it with `min_copies` copies. Does
+   * so only if at least `min_copies` other nodes with copies are live.
    */
   async #leaveIfShort(error: unknown): Promise<void> {
     const { value } = this.mount;

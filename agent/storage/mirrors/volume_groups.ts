@@ -22,7 +22,7 @@ export class VolumeGroups {
     this.#options = options;
   }
 
-  /** Returns the register of a volume if this node is its primary, otherwise undefined. */
+  /** Returns the replicated state of a volume if this node is its primary, otherwise undefined. */
   own(name: string): Register | undefined {
     const { records, nodeId } = this.#options;
     return records.registers(name).find(({ holder }) => holder === nodeId);

@@ -378,7 +378,10 @@ export class VolumeMount {
     });
   }
 
-  /** Applies the settings in the register that need no conversion. */
+  /**
+   * Applies those of the volume's stored settings that take effect without converting the volume, such as its
+   * size limit.
+   */
   async applySettings(): Promise<void> {
     const { store } = this.#context;
     const isSingle = isSingleImage(this.value);

@@ -27,8 +27,8 @@ const RESTART_LEASE_MS = 120_000;
  */
 const EXTEND_ATTEMPTS = 3;
 /**
- * `RENEW_SHARE` is the interval between renewals. `STOP_SHARE` is how long before a lease ends the agent
- * stops its workloads. Both are fractions of the lease's duration.
+ * `RENEW_SHARE` is the interval between renewals of a volume's lease. `STOP_SHARE` is how long before the
+ * lease ends the agent stops the volume's workloads. Both are fractions of the lease's duration.
  */
 const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
 /** How often deadlines are checked and failed renewals are retried, in milliseconds. */

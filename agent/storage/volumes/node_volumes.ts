@@ -509,8 +509,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       // workloads could meanwhile use the volume again.
       const volume = await store.get(name);
       const result = volume && await vacate(volume);
-      // For a mirrored volume, accept the register's current epoch as long as this node is still the primary.
-      // Repairs of its mirrors also increase the epoch, which must not make the removal fail.
+      // For a mirrored volume, ignore a change of its epoch as long as this node is still the primary.
+      // Repairs of the mirrors also increase the epoch, which must not make the removal fail.
       await registers.change(
         value,
         (current) =>

@@ -265,9 +265,9 @@ export class Registers {
   }
 
   /**
-   * For a register that a transaction has locked and whose voters are lost, returns the value to continue
-   * from. That is the transaction's result if another register proves that it has committed. Returns
-   * undefined if the register still has a majority.
+   * Returns the state from which a volume continues if a transaction has locked it and its voters are lost.
+   * That is the transaction's result if another volume's state proves that the transaction has committed.
+   * Returns undefined if a majority of the volume's voters is still reachable.
    */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);

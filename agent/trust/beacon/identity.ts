@@ -147,7 +147,7 @@ export interface RotationRecord {
   readonly node_id: string;
   readonly old_key: string;
   readonly old_signature: string;
-  /** Sequence number of the rotation, starting at 1. */
+  /** Sequence number of the key rotation, starting at 1. */
   readonly seq: number;
 }
 

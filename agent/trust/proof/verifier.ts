@@ -48,7 +48,7 @@ export interface VerifierOptions {
   /** Identity of the node that signed the proofs; without it, the result is UNKNOWN. */
   claim?: IdentityClaim;
   workload?: string;
-  /** Expected hash of the last proof, if known. */
+  /** Expected hash of the last entry in the proof log, if known. */
   lastHash?: string;
   announced?: AnnouncedProof;
   /** Hash of the proof to verify; the result is UNKNOWN if the log does not contain it. */

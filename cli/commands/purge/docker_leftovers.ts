@@ -103,8 +103,8 @@ export async function deleteDockerLeftovers(
 }
 
 /**
- * Returns why a Docker volume of a blocked project must be kept, or undefined if it can be deleted. `deleted`
- * are the containers that will be deleted.
+ * Returns why a Docker volume of a project that was migrated to the cluster must be kept, or undefined if it
+ * can be deleted. `deleted` are the containers that will be deleted.
  */
 async function reasonToKeep(
   volume: DockerVolume,

@@ -29,8 +29,8 @@ export class ExportBitmaps {
   readonly #context: CopyContext;
   readonly #daemon: Daemon;
   /**
-   * File that stores the primary's latest confirmation that the current dirty bitmap covers all writes that
-   * other copies may lack.
+   * File that names the mirror's dirty bitmap which the primary has last confirmed as complete. A complete
+   * bitmap includes all writes that other copies may lack.
    */
   readonly #record: string;
 
@@ -40,7 +40,10 @@ export class ExportBitmaps {
     this.#record = `${daemon.dir}/settled.json`;
   }
 
-  /** Starts a new dirty bitmap or, with `isSettled`, drops the bitmaps before it; see `Mirror.track`. */
+  /**
+   * Starts a new dirty bitmap on this mirror. With `isSettled`, drops the bitmaps that are older than
+   * `bitmap` instead. See `Mirror.track`.
+   */
   async track({ backEnd, bitmap, isSettled }: TrackRequest): Promise<void> {
     const request = { backEnd: checkedId(backEnd), bitmap: checkedId(bitmap) };
     using scope = this.#deadline();
@@ -81,8 +84,8 @@ export class ExportBitmaps {
   }
 
   /**
-   * Replaces the NBD server on the network with a local server that exports a dirty bitmap, and connects to
-   * it.
+   * Stops the NBD server through which the primary writes to this mirror. Then starts a local NBD server that
+   * exports the dirty bitmap `name`, and connects to it.
    */
   async #exportOnly(name: string, signal: AbortSignal): Promise<NbdClient> {
     using monitor = await Monitor.open(this.#daemon, signal);

@@ -38,7 +38,7 @@ export class WireGuard implements TunnelDriver {
   /** Name by which `wg` finds the interface. */
   #name = TUNNEL_INTERFACE;
   #daemonName: string | undefined;
-  /** The endpoints that the peers announced in the previous plan, by public key. */
+  /** The endpoints that the peers had announced when the tunnel was last configured, by public key. */
   #announced = new Map<string, string>();
 
   constructor(options: WireGuardOptions) {

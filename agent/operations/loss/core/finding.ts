@@ -17,8 +17,8 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   /** Set if this result of a check should be shown to the user although its status is `ok`. */
   isNote?: boolean;
   /**
-   * Time of the earlier probes that revealed this finding, in milliseconds since the Unix epoch. Absent if
-   * the finding is from the current check.
+   * Set if this result comes from earlier probes rather than from the current health check. It is the time of
+   * those probes, in milliseconds since the Unix epoch.
    */
   probedAtMs?: number;
   commands?: string[];

@@ -263,8 +263,9 @@ export class AppRestores {
   }
 
   /**
-   * Returns a warning for each managed directory whose restored files are not available at its path. The home
-   * node checks the remaining paths itself.
+   * Returns a warning for each managed directory whose restored files cannot be read at its path, for example
+   * because the volume is on another node. Paths whose volumes are on the directory's own node are checked by
+   * that node.
    */
   #unavailablePaths(
     restored: readonly VolumePrimary[],

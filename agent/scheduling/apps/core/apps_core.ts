@@ -88,7 +88,10 @@ export class AppsCore {
    */
   readonly #awaited = new Map<string, { counter: number; sinceMs: number }>();
   #sweepMs = 0;
-  /** Time of the next check of {@linkcode AppsView.isCurrent}, in milliseconds since the epoch; 0 if this node is up to date. */
+  /**
+   * When to check again whether this node has caught up with the cluster's records ({@linkcode
+   * AppsView.isCurrent}), in milliseconds since the epoch. Zero if it is up to date.
+   */
   #waitMs = 0;
 
   constructor({ selfId, view }: { selfId: string; view: AppsView }) {

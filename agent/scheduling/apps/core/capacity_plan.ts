@@ -122,8 +122,8 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
 }
 
 /**
- * Returns keys for a replica's volumes, network namespace and host directories. Replicas that have a key in
- * common must run on the same node.
+ * Returns one key for each volume, network namespace and host directory that a replica uses. Replicas that
+ * have a key in common must run on the same node.
  */
 function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const directoriesOf = ({ service: { template } }: NewReplica) =>

@@ -207,8 +207,8 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
-      // An old version must not run again on data that it has handed over to another service, or that may be
-      // half migrated.
+      // An old version of a service must not be started again if its data now belongs to another service, or
+      // if the new version may have half migrated that data.
       const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);

@@ -50,8 +50,9 @@ export class HomeGroups {
   }
 
   /**
-   * Returns the groups that contain a managed directory. Volumes that no service uses any more stay in their
-   * last group, because the next `up` needs them together.
+   * Returns the groups of replicas and volumes that fail back together and include a managed directory.
+   * Volumes that no service uses any more stay in their last group, because the next `up` needs them on the
+   * same node.
    */
   #managed(home: Home): HomeGroup[] {
     const groups: HomeGroup[] = [];

@@ -1,10 +1,10 @@
 /**
- * Tracks damage in a volume's register. After a file system error, or a comparison that finds differences, a
- * mirror is *disputed*: it may have intact blocks that the primary's copy lacks, or the reverse. Neither copy
- * is then overwritten with the other.
+ * Tracks damage in a volume's replicated state. After a file system error, or a comparison that finds
+ * differences, a mirror is *disputed*: it may have intact blocks that the primary's copy lacks, or the
+ * reverse. Neither copy is then overwritten with the other.
  *
- * A disputed mirror stays in service as long as it is in sync. Afterwards its file is set aside, and a new
- * copy replaces it. See docs/explanations/mirrors.md.
+ * A disputed mirror stays in service as long as it is in sync. Afterwards its file is kept as a separate
+ * volume, and a new copy replaces it. See docs/explanations/mirrors.md.
  *
  * @module
  */

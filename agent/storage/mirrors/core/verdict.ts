@@ -51,7 +51,10 @@ export interface Reach {
   isResponsive: boolean;
 }
 
-/** What a witness has measured. If the witness is itself a mirror, it is not included in `mirrors`. */
+/**
+ * The packet loss that a third node (the witness) has measured to a volume's primary and mirrors. If the
+ * witness is itself a mirror, it is not included in `mirrors`.
+ */
 export interface Evidence {
   holder: Reach;
   mirrors: readonly Reach[];

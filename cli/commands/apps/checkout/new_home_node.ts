@@ -112,8 +112,8 @@ export async function planNewHomeNode(
 }
 
 /**
- * Records this node as the application's home node, and waits until the managed directories show the live
- * files. Returns the lines of the report. Throws {@linkcode CommandError}.
+ * Records this node as the application's home node, on which it normally runs. Then waits until the volumes
+ * are mounted at the managed directories. Returns the lines of the report. Throws {@linkcode CommandError}.
  */
 export async function takeHome(
   { node, folder, mounts, formerPaths }: NewHomeNode,

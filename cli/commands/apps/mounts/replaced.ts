@@ -64,8 +64,8 @@ export async function planReplacedMounts(
   const stale = replicas.flatMap(staleMountsOf).filter(({ service, mount: { source, target } }) =>
     planned.some(({ mount, ...each }) =>
       each.service === service && mount.target === target &&
-      // On a node other than the home node, a managed directory is not mounted at its host path. That node
-      // reports the path inside the volume's storage instead.
+      // Only the application's home node mounts a managed directory at its host path. Any other node reports
+      // the path inside the volume's storage instead.
       (hostPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
     )
   );

@@ -153,7 +153,8 @@ class RolloutView {
       return;
     }
     const slots = this.#services.get(service) ?? new Map<number, string>();
-    // A step of the whole service replaces the steps of its replicas.
+    // Slot 0 is a progress message about the whole service. It replaces the messages about the individual
+    // replicas.
     if (slot === 0) slots.clear();
     else slots.delete(0);
     this.#services.set(service, slots.set(slot, printable(text)));
