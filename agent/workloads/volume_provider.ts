@@ -63,7 +63,7 @@ export interface VolumeProvider {
 export interface VolumeHandover {
   /** On the old node: durably records that this node releases its copies of the volumes. */
   release(names: readonly string[]): Promise<void>;
-  /** On the old node: deletes a released copy. */
+  /** On the node that a volume has moved away from: deletes the copy that it has released. */
   discard(name: string): Promise<void>;
   /**
    * On the new node: takes ownership of the volumes that node `from` has sent. Returns the names of the

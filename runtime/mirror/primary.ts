@@ -82,7 +82,10 @@ export class PrimaryStack implements Primary, Disposable {
   /** Aborts all calls in progress when the volume is unmounted. */
   #calls = new AbortController();
   #changes = { begun: 0, ended: 0 };
-  /** When the last checkpoint finished, by `performance.now()`. Infinity while a checkpoint is running. */
+  /**
+   * When the last checkpoint (the periodic write of a version stamp to all copies) finished, by
+   * `performance.now()`. Infinity while a checkpoint is running.
+   */
   #checkpointAtMs = performance.now();
   /**
    * The volume's counts of configuration changes and I/O requests, taken before the last successful

@@ -80,7 +80,7 @@ export class Forwarding {
     return missing.length > 0;
   }
 
-  /** Reports whether any of the rules exists. Throws `failed`. */
+  /** Reports whether any of the agent's iptables rules for forwarding exists. Throws `failed`. */
   async exists(): Promise<boolean> {
     return (await this.#find()).present.length > 0;
   }

@@ -76,8 +76,8 @@ export interface RulesetOptions {
   containers: readonly IsolatedContainer[];
   access?: HostAccess;
   /**
-   * Interfaces whose packets the machine's owner lets it route for other machines. By default, there are
-   * none.
+   * The network interfaces for which this machine acts as a router on its owner's wish, so that their packets
+   * may be forwarded to other machines. If absent, only the containers' packets are forwarded.
    */
   routed?: Routed;
   /**

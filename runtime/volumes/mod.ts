@@ -201,7 +201,10 @@ export class VolumeStore {
     return () => Deno.remove(removed, { recursive: true });
   }
 
-  /** Finds interrupted removals. Returns a function that completes them, which may take long. */
+  /**
+   * Finds the directories of volumes whose deletion was interrupted. Returns a function that deletes them,
+   * which may take long.
+   */
   async clean(): Promise<() => Promise<void>> {
     const names = (await directories(this.dir)).filter((name) => name.startsWith(REMOVED));
     return async () => {

@@ -104,7 +104,8 @@ export class OwnAddress {
       const mayLeave = this.#isProvisional && !nearPeers.some(isCurrent);
       if (!mayLeave || preferred === undefined || isCurrent(preferred)) return;
       const isIpv6 = isIPv6(preferred.address);
-      // Do not switch to another IPv6 address of the same interface, which would be no better.
+      // Keep the current address if the preferred one is only another IPv6 address of the same interface,
+      // which would be no better.
       if (isIpv6 && siblingsOf(this.#current, [preferred]).length > 0) return;
       this.#take(preferred, isIpv6 || this.#proven !== undefined);
       return;

@@ -139,9 +139,9 @@ export class RequestRecords implements StoredRequests {
   }
 
   /**
-   * Updates this node's request records to match a plan. Resolves when the records are on this node's disk.
-   * If the record store fails, for example with `exhausted`, makes all other changes and then throws the
-   * first error.
+   * Updates the records that store the spawn requests of this node's workloads, to match a plan. Resolves
+   * when the records are on this node's disk. If the record store fails, for example with `exhausted`, makes
+   * all other changes and then throws the first error.
    */
   store(plan: RequestPlan): Promise<void> {
     return this.#lock.run(this.#options.nodeId, async () => {

@@ -21,8 +21,8 @@ export class Directory {
   readonly #zones = new Map<string, Zone>();
 
   /**
-   * Reuses each zone of `previous` whose member objects are unchanged. If `previous` is given, `addresses`
-   * must come from `previous`.
+   * With `previous`, reuses each of its DNS zones whose members have not changed. `addresses` must then be
+   * the virtual addresses from `previous`.
    */
   constructor(
     { selfId, members, virtualNetwork, addresses }: DirectoryState = {

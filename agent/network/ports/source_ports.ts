@@ -44,8 +44,8 @@ export class SourcePorts {
       if (problem === undefined) free.push(address);
       else if (problem.endsWith(PORT_TAKEN)) taken.push(address);
     }
-    // An outgoing connection blocks the port on only one address. If the port is taken on all of several
-    // addresses, the cause must be a program that has bound the port and is about to listen.
+    // An outgoing connection occupies its source port on only one address. So if the port is taken on all of
+    // several addresses, the cause must be another program, which has bound the port and is about to listen.
     if (free.length === 0 && taken.length > 1) return false;
     this.#blocked.set(portKey(relay), { free, taken });
     return true;

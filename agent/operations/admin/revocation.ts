@@ -67,7 +67,10 @@ export interface Retirement {
    * revoked node. If this throws, the retiring node stays a member.
    */
   spreadRecords(): Promise<void>;
-  /** Gives the node time to leave gossip, which it cannot do after the keys have changed. */
+  /**
+   * Waits for the node that is being removed to announce its leave by gossip. It can no longer do that once
+   * the cluster's keys have changed.
+   */
   awaitLeave(): Promise<void>;
 }
 
@@ -132,8 +135,9 @@ export class Revocation {
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);
-      // Re-sign the records that the revoked node has written since the first re-signing above. Otherwise,
-      // members would drop those records, and the earlier versions that they overwrote would be lost too.
+      // Re-sign the records that the revoked node has written since its records were re-signed above.
+      // Otherwise, members would drop these new records, and the older versions that they overwrote would be
+      // lost too.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         isTrusted: () => retirement !== undefined,

@@ -43,7 +43,8 @@ export class Predecessors {
   }
 
   /**
-   * Registers a predecessor process. Throws if the process does not respond with the ports that it shares.
+   * Registers an older proxy process that the new one is replacing. Throws if that process does not respond
+   * with the ports that it shares.
    */
   async add(process: ProxyProcess): Promise<void> {
     this.ports = [...this.ports, ...parsePorts(await process.call("offerPorts"))];

@@ -398,8 +398,8 @@ export class Exchange {
     }
     if (failover.reason !== "switching") failover.reason = reason ?? failover.reason;
     failover.wasDropped ||= error.hop === "dropped";
-    // If the route was replaced, the request is routed again, because the old route's other upstreams may be
-    // stopping or may have new protections.
+    // If the route table has changed meanwhile, route the request again instead of trying the old route's
+    // other upstreams. Those may be stopping, or may have new access restrictions.
     if (reason && !this.options.context.routes.isCurrent(route)) failover.reason = "rerouted";
     else if (this.#takeNext(failover)) return;
     this.#leave();

@@ -27,7 +27,10 @@ export class ImageVersionRecords {
     return this.#read(application).lastRun;
   }
 
-  /** Replaces the value of {@linkcode lastRun}. The caller must hold the application's lock. */
+  /**
+   * Records the images that an application ran when it was removed; see {@linkcode lastRun}. The caller must
+   * hold the application's lock.
+   */
   async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
     if (lastRun.length === 0) return;
     // Ignore the error if the quota for cluster records is full. That must not prevent the application's

@@ -159,8 +159,8 @@ export class ServiceJobs {
     const lock = await locks.take(application, options);
     try {
       const folders = new AppDirectories(this.#options).of(application);
-      // Check the author here, because a job defines a service but does not go through `putRecord`, which
-      // normally checks that.
+      // Check here that the client may define this application's services. A job defines a service too, but
+      // does not go through `putRecord`, which normally checks that.
       checkAuthor(application, { store, client: options.client, action, definesServices: true });
       projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
       const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));

@@ -30,8 +30,9 @@ const POLL_MS = 2_000;
  */
 const MAX_FAILURES = 3;
 /**
- * How long to wait for a failed restart or takeover to be retried on this node, in milliseconds. After that,
- * the volumes are handed over anyway, because the retry may have a long backoff, or never come.
+ * After a workload has failed to start on this node, how long to wait for a second attempt before handing its
+ * volumes to another node, in milliseconds. The wait is limited because that attempt may have a long backoff,
+ * or never come.
  */
 const REPEAT_MS = 5_000;
 /**

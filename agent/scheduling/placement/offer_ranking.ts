@@ -277,7 +277,10 @@ export class OfferRanking {
     return this.eligible().some((id) => id !== nodeId && this.#comparePrecedence(id, nodeId) <= 0);
   }
 
-  /** Records a node's offer, even if the node was not queried. Ignores offers of ineligible nodes. */
+  /**
+   * Records a node's offer to run the workload, even if the node was not asked. Ignores offers of ineligible
+   * nodes.
+   */
   offered(nodeId: string, offer: Offer | undefined): void {
     const candidate = this.#byId.get(nodeId);
     if (candidate === undefined || this.#offers.has(nodeId) || this.#refusals.has(nodeId)) return;

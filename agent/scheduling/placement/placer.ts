@@ -347,8 +347,9 @@ export class Placer {
   }
 
   /**
-   * Returns the candidate nodes on which a workload finds its data. `reason` says why its bind-mounted host
-   * directories allow only one node. `hasOthers` is set if only the preferred nodes are returned.
+   * Returns the nodes on which a workload would find its data. If its bind-mounted host directories allow
+   * only one node, `reason` says why. `hasOthers` is set if only the preferred nodes are returned, and other
+   * nodes would do too.
    */
   async #candidates(
     request: VmSpawnRequest,

@@ -124,7 +124,9 @@ export class Fetch {
   }
 }
 
-/** Replaces the primary's file, if there is one, by a blank one. */
+/**
+ * Creates an empty disk image for the volume's primary copy, and deletes the existing image if there is one.
+ */
 export async function makeBlank({ files }: MirrorContext, { value, primary }: Mount): Promise<void> {
   await files.remove(primary.copyId);
   await files.create(nextCopy(value, primary.copyId), {

@@ -81,7 +81,10 @@ export class VolumeMount {
    * The mirror whose resync the mount is waiting for because of `min_copies`, with its progress from 0 to 1.
    */
   filling: { mirror: MirrorCopy; ratio: number; canceled: AbortController } | undefined;
-  /** Set while this node's copy is fetching a mirror's data before the mount. */
+  /**
+   * Set while this node is copying a mirror's data to its own copy of the volume, before it mounts the
+   * volume.
+   */
   fetching: Fetch | undefined;
   /**
    * How writes are replicated to the mirrors, and why that method was chosen. Set while the volume is
@@ -321,8 +324,8 @@ export class VolumeMount {
   }
 
   /**
-   * Removes a copy from the register, and immediately stops replicating writes to it. Otherwise writes would
-   * hang once the copy's node closes its NBD export.
+   * Removes a copy from the volume's replicated state, and immediately stops replicating writes to it.
+   * Otherwise writes would hang once the copy's node closes its NBD export.
    */
   async remove(id: string): Promise<void> {
     const update = removeCopy(this.primary, id);

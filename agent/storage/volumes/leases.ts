@@ -224,7 +224,10 @@ export class Leases implements AsyncDisposable {
     await this.#lock.idle();
   }
 
-  /** Starts leases for disk images that have gained mirrors while their workloads are running. */
+  /**
+   * Starts taking leases on volumes that have gained mirrors while their workloads are running, so that these
+   * volumes can fail over.
+   */
   async #trackNewlyMirrored(): Promise<void> {
     const { users, store } = this.#options;
     for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {

@@ -195,9 +195,10 @@ export class Registers {
   }
 
   /**
-   * Updates several registers atomically: all, or none if an update returns undefined. Updates may be retried, so each must return
-   * undefined for its own result. Read the outcome from {@linkcode records}. Throws like {@linkcode change}; the transaction may then
-   * still commit.
+   * Updates the replicated state of several volumes atomically: all of them, or none if an update returns
+   * undefined. Updates may be retried, so each must return undefined when it is given its own result. Read
+   * the outcome from {@linkcode records}. Throws like {@linkcode change}; the transaction may then still
+   * commit.
    */
   async changeAll(changes: readonly { known: Register; update: Update }[]): Promise<void> {
     if (changes.length === 0) return;

@@ -601,7 +601,9 @@ class RegisterMaintenance {
    */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
-    // If this node's disk was restored from a snapshot older than a volume, it has that volume's record but no vote.
+    // Include the volumes that are known only from cluster records. If this node's disk was restored from a
+    // snapshot that is older than a volume, the node has received that volume's record, but has no vote on
+    // it.
     const values = [...votes.list().map(({ chosen }) => chosen), ...records.registers()]
       .filter(({ voters }) => voters.some(({ id }) => id === votes.id));
     for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {

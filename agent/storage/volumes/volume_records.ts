@@ -48,7 +48,7 @@ export class VolumeRecords {
       : published;
   }
 
-  /** Returns the value in a volume's record; undefined if there is no valid one. */
+  /** Returns a volume's state as published in its cluster record; undefined if there is no valid record. */
   published(id: string): Register | undefined {
     return this.#decode(this.#options.records.get(`${PREFIX}${id}`));
   }

@@ -4,7 +4,10 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Register, Vote, Voter } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
 
-/** How long a voter that did not respond is not asked again, so that it delays few votes, in milliseconds. */
+/**
+ * How long an unresponsive voter is left out when this node recovers its votes from the other voters, in
+ * milliseconds. Asking it every time would delay each vote.
+ */
 const RETRY_MS = 10_000;
 /**
  * Maximum time for which a request to vote on a volume's state waits for this node to join its cluster, in

@@ -49,8 +49,9 @@ export class VoteStore implements AsyncDisposable {
   }
 
   /**
-   * Opens the store. If its file is missing or damaged, it gets a new id, because a voter that has forgotten a promise must not vote
-   * again. Throws if the file cannot be read.
+   * Opens the store of this node's Paxos votes. If its file is missing or damaged, the node votes under a new
+   * id from now on, because a voter that has forgotten a promise must not vote again. Throws if the file
+   * cannot be read.
    */
   static async open(options: VoteStoreOptions): Promise<VoteStore> {
     const { disk, log } = options;

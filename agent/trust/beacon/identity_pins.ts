@@ -46,8 +46,8 @@ export class PinnedPeers {
   accept(claim: IdentityClaim, nowMs: number): PinVerdict {
     const verdict = this.check(claim);
     if (!verdict.accepted) return verdict;
-    // If the key is already pinned, keep its stored number of rotations instead of the claimed one. The
-    // claimed rotations are verified only when the key changes.
+    // If this node already trusts the key, keep the stored number of key rotations instead of the number that
+    // the peer claims. A peer's rotations are verified only when its key changes.
     const known = verdict.change === "none" ? this.#pins.get(claim.nodeId) : undefined;
     this.#put({
       nodeId: claim.nodeId,

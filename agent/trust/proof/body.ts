@@ -324,7 +324,7 @@ type GrowingField =
 /**
  * Returns how long a workload has run since its last start, in milliseconds. While the process runs, this is
  * its age according to the kernel, minus the time that it existed before the workload was started. After the
- * exit, the duration is calculated from the previous proof.
+ * exit, the duration is calculated from the workload's previous usage report (proof).
  */
 function wallMs(
   run: RunInfo,

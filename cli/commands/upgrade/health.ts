@@ -17,7 +17,7 @@ export interface ClusterView {
 
 /** A reason not to restart another agent now. */
 export interface Blocker {
-  /** Names of the nodes that may be causing the blocker. */
+  /** Names of the nodes that may be causing the problem that blocks the upgrade. */
   nodes: readonly string[];
   text: string;
   /** Resync progress from 0 to 1. Set only if the blocker is a volume copy that is out of sync. */

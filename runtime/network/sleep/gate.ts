@@ -83,7 +83,10 @@ export interface GateOptions {
   onDisposed(): void;
 }
 
-/** Decides when to accept or drop the packets that the firewall has queued for a workload. */
+/**
+ * Holds the packets that the firewall has queued for a sleeping or unavailable workload, and decides when to
+ * accept or drop them.
+ */
 export class Gate implements SleepGate {
   state: GateState = { kind: "awake" };
   /** The held packets with their deadlines, oldest first. */

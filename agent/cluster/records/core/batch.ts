@@ -53,8 +53,8 @@ export class Batch {
   readonly #rangeTombstones: RangeTombstone[] = [];
   readonly #table: RecordTable;
   /**
-   * Changed records by key. The value is undefined for a record that was moved to the history of lost
-   * revisions.
+   * Changed records by key. The value is undefined for a record that was dropped, and is now only in the
+   * history of dropped versions.
    */
   readonly #changed = new Map<string, SignedRecord | undefined>();
   #counter: number;

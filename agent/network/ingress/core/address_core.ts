@@ -178,9 +178,9 @@ export class AddressCore {
     const { router, unreached } = reach;
     const own = () => ({ router, unreached, fitness, affinity, term: this.#term });
     const outranked = this.#preemption.tick(own(), ballot);
-    // Takes the address from a working owner only after that owner has responded on the LAN, which proves
-    // that this node is on the same LAN as the clients. Hearing from the owner by gossip does not prove that,
-    // because gossip may use another network.
+    // Take the floating address from a working owner only after that owner has responded on the LAN, which
+    // proves that this node is on the same LAN as the clients. Hearing from the owner by gossip does not
+    // prove that, because gossip may use another network.
     if (outranked?.mac !== undefined && answers.includes(outranked.mac)) this.#take(nextTerm(ballot.others));
     else if (outranked !== undefined) effects.push({ kind: "ask", mac: outranked.mac });
     let role = roleOf(own(), ballot);

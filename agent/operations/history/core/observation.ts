@@ -108,7 +108,10 @@ export type Outcome =
   | "restarted"
   /** The same container serves again. */
   | "recovered"
-  /** The replica now runs on another node: without data, with mirrored data, or with data from a backup. */
+  /**
+   * The replica now runs on another node. The suffix says where its data came from: it has none, a mirror, or
+   * a backup.
+   */
   | `moved-${"none" | "mirror" | "backup"}`
   /** The replica was replaced by another replica, or by one of a different revision. */
   | "replaced"

@@ -38,7 +38,7 @@ export interface Draft extends NextRevision, Pick<Plan, "changes"> {
   asked: Next;
   /** The record of the application's host directories after the change. */
   directories: Directories;
-  /** The application's home node after the change, if it has one. */
+  /** The application's home node (the node on which it normally runs) after the change, if it has one. */
   home: ReturnType<typeof homeNodeAfter>;
   images: Awaited<ReturnType<ImageChoice["choose"]>>;
   inherited: InheritedNames;

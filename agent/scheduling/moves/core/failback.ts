@@ -40,8 +40,8 @@ export interface GroupObservation {
    */
   isInSync: boolean;
   /**
-   * Whether the group has nothing to move to its home node: no managed directory, and no replica that may be
-   * restarted on another node.
+   * Whether the group of services has nothing to move back to its home node, the node on which it normally
+   * runs. That is so if it has no managed directory, and no replica that may be restarted on another node.
    */
   isIdle: boolean;
 }

@@ -148,8 +148,8 @@ export class Scrubber implements AsyncDisposable {
     const { readAtMs, readPart, damaged } = catalog.reading;
     const isChecked = (readPart === 0 || readAtMs === memory.checkedReadingMs) && !place.damage?.problem;
     if (damaged.length > 0 || !(isChecked || await this.#check(place))) {
-      // Read all files before a repair. Damage seldom comes alone, and the rebuilt index must not drop a pack
-      // whose intact blobs were not saved.
+      // Verify all files of the backup repository before a repair, because more than one may be damaged.
+      // Rebuilding the index drops damaged pack files, so their intact blobs must have been saved first.
       if (Math.abs(nowMs() - (memory.fullReadingMs ?? 0)) >= READ_EVERY_MS) {
         await this.#readBack(place, { isFull: true });
         memory.fullReadingMs = nowMs();

@@ -13,7 +13,7 @@ import { removeCopy } from "./steps.ts";
  */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 
-/** A live node, as a candidate for a copy. */
+/** A live node that could store a copy of a volume. */
 export interface Candidate {
   id: string;
   name: string;

@@ -51,7 +51,10 @@ export class TakeoverQueue {
   #seriesMs = -Infinity;
   #mountedMs = -Infinity;
 
-  /** Queues a takeover. Always call {@linkcode end} afterwards, whether or not the takeover begins. */
+  /**
+   * Queues the takeover of volumes from another node. Always call {@linkcode end} afterwards, whether or not
+   * the takeover begins.
+   */
   add(takeover: Takeover, nowMs: number): void {
     if (!this.#isBusy(nowMs)) this.#seriesMs = nowMs;
     this.#waiting = [...this.#waiting, takeover].sort((a, b) => a.dependencies - b.dependencies);

@@ -29,7 +29,10 @@ export interface Voter {
   nodeId: string;
 }
 
-/** A value of a volume's register. */
+/**
+ * The replicated state of a volume, on which a majority of its voters agrees: its primary node, its copies
+ * and its epoch.
+ */
 export interface Register {
   /** Id of the volume. If a volume is removed and its name is reused, the new volume gets a different id. */
   id: string;
@@ -93,7 +96,10 @@ export interface Register {
    * primary clears this field after waiting that long.
    */
   priorLeaseMs: number;
-  /** Id of the latest transaction that has committed. Empty if there was none. */
+  /**
+   * Id of the latest committed transaction that has changed this volume's state together with others. Empty
+   * if there was none.
+   */
   stepId: string;
   /**
    * The transaction in progress that changes this volume's state together with that of other volumes. See

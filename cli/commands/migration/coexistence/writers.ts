@@ -18,7 +18,9 @@ import { addDockerBlocks, dockerBlockOf, isBlocked } from "../docker/docker_bloc
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
 
-/** A deployment or job that root starts in place on a node. */
+/**
+ * A deployment or job that root starts on a node, and whose services bind-mount the project's paths directly.
+ */
 type Start = Pick<Deployment, "project" | "options" | "action" | "io">;
 
 /** A local path, and the image of a service that writes to it. */

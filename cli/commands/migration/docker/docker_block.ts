@@ -35,7 +35,8 @@ import { serviceWithOtherVersion } from "./versions.ts";
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
 /**
- * Temporary suffix of a placeholder's name, used until the real container has stopped and released that name.
+ * Suffix in the name of a placeholder container that keeps Docker from starting a migrated service. It is
+ * used until the real container has stopped and released the name.
  */
 const SPARE_SUFFIX = "-placeholder";
 /**
@@ -45,8 +46,8 @@ const SPARE_SUFFIX = "-placeholder";
 const IMAGE = "hypercore-placeholder";
 
 /**
- * Returns the container and network names to block for a project. `all` lists Docker's containers, and `own`
- * the ones among them that must not start again.
+ * Returns the container and network names to occupy so that Docker cannot start a project. `all` lists
+ * Docker's containers, and `own` the ones among them that must not start again.
  */
 export async function dockerBlockOf(
   deployment: Pick<Deployment, "project" | "options" | "io">,

@@ -135,8 +135,8 @@ export class Rescheduler {
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   #underWay = 0;
   /**
-   * When another node last made progress on rescheduling a workload for which the local node is a fallback
-   * candidate.
+   * When another node last made progress in rescheduling a workload that this node would reschedule if that
+   * node did not.
    */
   #progressMs = -Infinity;
 

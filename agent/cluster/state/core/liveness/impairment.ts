@@ -25,8 +25,8 @@ export interface NodeFacts {
 }
 
 /**
- * Returns the impairment of a workload on a live node; undefined if the workload's published status is
- * accurate.
+ * Returns why a workload on a live node does not really work although its published status says so. Returns
+ * undefined if that status is accurate.
  */
 export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairment | undefined {
   const { status, stall, givenUp, mirrored, sourceRequest: request } = workload;
