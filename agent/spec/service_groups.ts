@@ -99,8 +99,8 @@ export function groupsOf<T>(items: Iterable<T>, volumesOf: (item: T) => readonly
 }
 
 /**
- * Returns the group of `items` connected to the given volumes. The result lists these volumes even if no item
- * mounts them.
+ * Returns the `items` that mount one of the given volumes, or share a volume with such an item, directly or
+ * indirectly. The result also lists all their volumes, and the given volumes even if no item mounts them.
  */
 export function groupWith<T>(
   volumes: readonly string[],

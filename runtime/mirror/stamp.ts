@@ -84,7 +84,7 @@ export function isSameStamp(a: Stamp | undefined, b: Stamp | undefined): boolean
   return hasReached(a, b) && hasReached(b, a);
 }
 
-/** Returns a stamp as {@linkcode STAMP_BYTES} characters of ASCII. */
+/** Encodes a volume copy's version stamp as {@linkcode STAMP_BYTES} characters of ASCII. */
 export function encodeStamp({ isIncomplete, mountId, epoch, counter, atMs }: Stamp): string {
   const state = isIncomplete ? "incomplete" : "complete";
   return `hypercore-stamp ${state} ${mountId} ${epoch} ${counter} ${atMs}\n`.padEnd(STAMP_BYTES, "\0");

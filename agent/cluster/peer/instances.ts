@@ -47,7 +47,10 @@ export interface InstancesOptions {
   nowMs: () => number;
 }
 
-/** What this node knows about the agent instances that claim another node's identity. */
+/**
+ * What this node knows about the agent processes that call it under one other node's identity, for detecting
+ * clones.
+ */
 interface Known {
   /**
    * Id of the agent process from which calls in that node's name are accepted. Calls from a clone of the node

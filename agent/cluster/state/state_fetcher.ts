@@ -82,7 +82,10 @@ export class StateFetcher {
     }
   }
 
-  /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. An error confirms nothing. */
+  /**
+   * Asks another node (a witness) whether it also cannot reach the nodes that seem to have failed; this is
+   * the effect `ask-witness`. If the call fails, no failure counts as confirmed.
+   */
   async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
     const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];

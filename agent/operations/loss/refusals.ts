@@ -18,9 +18,9 @@ export interface RefusalsOptions {
 }
 
 /**
- * Fills in {@linkcode WorkloadInfo.refusals}. Each node that has responded to a probe is asked whether it
- * would admit the workloads whose mirrors it has, and the unmirrored workloads that need more from a node
- * than free capacity. Rejects only if `signal` aborts.
+ * Fills in {@linkcode WorkloadInfo.refusals}, the reasons why nodes could not take a workload over. Each
+ * responsive node is asked whether it would run the workloads whose mirrors it has. It is also asked about
+ * unmirrored workloads that need more from a node than free capacity. Rejects only if `signal` aborts.
  */
 export async function addRefusals(snapshot: Snapshot, options: RefusalsOptions): Promise<void> {
   const nodes = [...snapshot.nodes.values()];

@@ -138,7 +138,10 @@ function checkAddresses(clients: RuledRequest["clients"], guards: RuleMatch<Targ
   }
 }
 
-/** Returns the target of a repeated match, provided that the same rules apply as in the first match. */
+/**
+ * Returns the target that a request has after its route was looked up again, provided that the same rules
+ * still apply to it. Otherwise returns undefined.
+ */
 function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefined): Target | undefined {
   const textOf = ({ chosen, guards }: RuleMatch<Target>) =>
     JSON.stringify([chosen, ...guards].map(({ rule }) => rule));

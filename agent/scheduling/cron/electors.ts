@@ -18,7 +18,7 @@ import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
  * disagree about one elector.
  */
 export const MAX_ELECTORS = 8;
-/** Timeout of a request for a vote, in milliseconds. */
+/** Timeout of a request for another node's vote on who starts a scheduled run, in milliseconds. */
 const VOTE_MS = 5_000;
 /**
  * Maximum result of {@linkcode Electors.rank}. Each node waits in proportion to its rank before it starts a

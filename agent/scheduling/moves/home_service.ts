@@ -67,8 +67,9 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
 }
 
 /**
- * If a deploy, restore or rollout of the application is in progress, returns a text that says what a failback
- * must wait for, such as "its rollout has finished". Otherwise returns undefined.
+ * If a deploy, restore or rollout of the application is in progress, returns a text that says what must
+ * happen before the application can move back to its usual node, such as "its rollout has finished".
+ * Otherwise returns undefined.
  */
 export async function changeOf(
   application: string,

@@ -101,8 +101,8 @@ export async function askForOffers(
 }
 
 /**
- * Asks members for offers by gossip query. Splits the members over several queries if their names do not fit
- * into one. Only the named members receive a query.
+ * Asks members by gossip query whether they can run a workload. Splits the members over several queries if
+ * their names do not fit into one. Only the named members receive a query.
  */
 async function query(
   membership: Pick<SerfMember, "ask">,

@@ -243,7 +243,7 @@ export class Round {
     return this.#ranking.preferenceOf(nodeId);
   }
 
-  /** Returns the next node to try. Throws if there is none left. */
+  /** Returns the next node on which to try to start the workload. Throws if there is none left. */
   async next(): Promise<string> {
     const overtakenOn = this.#overtakenOn;
     this.#overtakenOn = undefined;

@@ -46,7 +46,9 @@ export interface Spread extends Disposable {
    * reuses those offers, and should not ask for its own before its {@linkcode turn}.
    */
   readonly isFollower: boolean;
-  /** Returns the number of other replicas that share these offers and have no node yet. */
+  /**
+   * Returns how many other replicas are being placed with the same offers from nodes, and have no node yet.
+   */
   waiting(): number;
   /**
    * Returns the number of the service's other replicas that are running or starting on each node, by node id.

@@ -10,8 +10,9 @@ export interface KnownCounts extends Disposable {
 }
 
 /**
- * Lets concurrent placements on this node count each other's choices. Otherwise they would get the same
- * offers and choose the same node. A placement that begins later learns of these choices from its offers.
+ * Lets concurrent placements on this node count the workloads that the others have just placed. Otherwise
+ * they would all see the same load on the nodes, and choose the same one. A placement that begins later needs
+ * no such help, because the nodes then report those workloads themselves.
  */
 export class WorkloadCounts {
   readonly #placements = new Set<Map<string, number>>();

@@ -56,8 +56,8 @@ export class Reconciler {
   readonly #oldDirectories = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /**
-   * Number of calls of {@linkcode ban} so far. Anything learned about a volume before such a call may be
-   * outdated.
+   * Number of calls of {@linkcode ban} so far. If it has changed during an operation, what the operation has
+   * learned about a volume may be outdated.
    */
   #banCount = 0;
 

@@ -36,8 +36,8 @@ export function copyService(
   },
 ): ServiceImpl<typeof CopyService> {
   /**
-   * Persists the caller's register value, which fences off earlier primaries even after a restart. Returns
-   * the latest known value.
+   * Stores the volume's replicated state that the caller has sent, so that earlier primaries are rejected
+   * from now on, even after a restart. Returns the latest known state.
    */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
     const base = copy?.register && plain(copy.register);

@@ -42,8 +42,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Records that this node releases its copies of these volumes for a move. It mounts them again only after
-   * it has aborted the move by starting a new epoch.
+   * Records that this node gives up its copies of these volumes for a move to another node. It mounts them
+   * again only after it has aborted the move in the volumes' replicated state.
    */
   async release(names: readonly string[]): Promise<void> {
     const { store, copies } = this.#options;

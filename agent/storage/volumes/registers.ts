@@ -177,8 +177,8 @@ export class Registers {
   }
 
   /**
-   * Reads a register like {@linkcode read}, but leaves a transaction in progress alone. The result may
-   * therefore be locked.
+   * Reads a volume's replicated state like {@linkcode read}, but leaves a transaction in progress alone. The
+   * result may therefore be locked by that transaction.
    */
   async peek(known: Register): Promise<Outcome> {
     const outcome = await this.#run(readRegister(known, randomId()));

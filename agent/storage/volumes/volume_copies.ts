@@ -524,8 +524,8 @@ interface RegisterMaintenanceOptions {
 }
 
 /**
- * Replaces the failed voters of this node's volumes, and republishes stale records. Makes no calls while
- * everything is healthy.
+ * Replaces the failed nodes among those that vote on the state of this node's volumes, and publishes that
+ * state again if its record is stale. Makes no calls while everything is healthy.
  */
 class RegisterMaintenance {
   readonly #options: RegisterMaintenanceOptions;
@@ -636,8 +636,8 @@ class RegisterMaintenance {
       } else if (
         states.filter((state) => state !== "gone").length < majorityOf(value) && cluster.hasMajority
       ) {
-        // Replace the voters by force, without a majority. None can ever form again, because an operator has
-        // revoked or reinstalled the voters' nodes.
+        // Replace the nodes that vote on the volume's state by force. They can never form a majority again,
+        // because an operator has revoked or reinstalled too many of them.
         value = await cluster.registers.force(value, update);
         if (value.joint !== undefined) return;
       } else return;

@@ -139,7 +139,7 @@ export class VoteStore implements AsyncDisposable {
     await this.#writes.settled();
   }
 
-  /** Writes the unsaved votes. */
+  /** Writes this node's unsaved votes on the state of volumes to disk. */
   async #write(): Promise<void> {
     const { disk } = this.#options;
     const encode = (entries: readonly unknown[]) =>

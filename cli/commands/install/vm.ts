@@ -92,7 +92,8 @@ async function installPackages(machine: VmMachine, { io, dryRun }: Options): Pro
   const apt = { run: machine.run, io, dryRun };
   await aptUpdate(apt);
   await aptInstall(missing, apt);
-  // Check again, because only the installed QEMU shows whether it includes virtiofsd.
+  // Look for missing packages again, because only once QEMU is installed can we tell whether it includes
+  // virtiofsd.
   const more = machine.host.missingPackages().filter((name) => !missing.includes(name));
   await aptInstall(more, apt);
 }

@@ -94,7 +94,9 @@ export class NeighborSocket implements Disposable {
     this.#sendIcmp({ type: SOLICITATION, flags: 0, option: SOURCE_MAC }, group);
   }
 
-  /** Returns the MAC addresses of the other machines that have used the address since the last call. */
+  /**
+   * Returns the MAC addresses of the other machines that have used the floating address since the last call.
+   */
   answers(): string[] {
     const macs = new Set<string>();
     const buffer = new Uint8Array(256);

@@ -65,7 +65,10 @@ export interface Candidate extends ElectionState {
  */
 export interface ElectionInputs {
   selfId: string;
-  /** This node's general {@linkcode FITNESS}, which an individual election may lower. */
+  /**
+   * How suitable this node is in general to be the ingress, a value of {@linkcode FITNESS}. An individual
+   * election may lower it.
+   */
   fitness: number;
   /** How much clients gain by connecting to this node, as computed by `affinityOf`. */
   affinity?: number;
@@ -102,7 +105,10 @@ export type Role =
    * hand over.
    */
   | { kind: "elected"; term: number; isHandOver: boolean }
-  /** The node is next in line after the current owner, and would start the term `term` on taking over. */
+  /**
+   * The node is next in line to become the ingress owner. `term` is the election term that it would start on
+   * taking over.
+   */
   | { kind: "successor"; term: number; holder: Candidate }
   | { kind: "none" };
 

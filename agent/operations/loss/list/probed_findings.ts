@@ -12,8 +12,8 @@ export const FIRST_PROBE_MS = 60_000;
 const TRANSIENT_TOPICS = ["port", "tunnel", "network", "firewall", "clock", "missing"];
 
 /**
- * Caches the findings that only probes can reveal, until the next round of probes. Times are in milliseconds
- * since the Unix epoch.
+ * Caches the check results that only health probes can reveal, until the next round of probes. Times are in
+ * milliseconds since the Unix epoch.
  */
 export class ProbedFindings {
   #findings: readonly Finding[] = [];

@@ -128,8 +128,9 @@ interface PlanContext {
 }
 
 /**
- * Returns the reasons why the state of other members blocks a removal. All members must be reachable, because
- * only a volume's primary can replace its copies and voters, and a weakened cluster could lose its majority.
+ * Returns the reasons why the state of other members keeps this node from being removed. All members must be
+ * reachable, because only a volume's primary can replace this node's copy of the volume and its vote, and a
+ * weakened cluster could lose its majority.
  */
 function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
   const blockers = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(

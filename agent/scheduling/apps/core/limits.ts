@@ -103,8 +103,9 @@ export const UNRECORDED_MS = 60_000;
 export const RETRY_MS = 1_000;
 export const MAX_RETRY_MS = 300_000;
 /**
- * Delay before the first-ranked node takes over a rollout that has not begun, in milliseconds. The second-ranked node waits twice
- * as long, the third-ranked one three times.
+ * If the node that stored a change does not begin its rollout, other nodes take over in a fixed order. This
+ * is how long the first of them waits, in milliseconds. The second waits twice as long, the third three
+ * times.
  */
 export const TAKEOVER_MS = 10_000;
 /**

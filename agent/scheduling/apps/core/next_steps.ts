@@ -347,8 +347,8 @@ function separatedNetworkOwners(
  * Returns how long to keep an obsolete replica running, in milliseconds. After a successful rollout, all
  * nodes first need time to switch to the new replicas.
  *
- * A replica of a newer revision is probably not obsolete. This node may not have received the record that
- * makes the revision the desired one, or the revision itself, which can take much longer.
+ * A replica of a newer revision than the desired one is kept longer, because this node has probably just not
+ * received the latest deployment yet.
  */
 function delayOf(situation: Situation, instance: ListedInstance): number {
   if (isOfNewerRevision(situation, instance)) {

@@ -165,8 +165,9 @@ function volumesOf(releases: readonly { service?: Service }[]): string[] {
 }
 
 /**
- * Maps each service's name to the node on which it should start: the node whose directories are about to
- * become the service's managed directories, or else the home node.
+ * Maps each service's name to the node on which it should start. That is the node whose directories are about
+ * to become the service's managed directories, or else the node on which the application normally runs (its
+ * home node).
  */
 export function sourceNodes(
   releases: readonly ServiceRelease[],

@@ -36,7 +36,10 @@ export interface Guarded {
   warnings: string[];
 }
 
-/** Checks the mounts of deployments, rollbacks and jobs. Callers hold the application's lock. */
+/**
+ * Checks that deployments, rollbacks and jobs do not switch a mount to different data by accident. Callers
+ * hold the application's lock.
+ */
 export class DataGuard {
   readonly #options: DataGuardOptions;
 

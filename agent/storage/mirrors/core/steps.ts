@@ -136,8 +136,8 @@ export function endMirroring(primary: Primary): Update {
 }
 
 /**
- * Adds an empty copy that is not in sync yet. Rejected if the epoch has changed since `known`, the register
- * value for which the copy was created.
+ * Returns an update of a volume's replicated state that adds an empty copy, which is not in sync yet.
+ * Rejected if the volume's epoch has changed since `known`, the state for which the copy was created.
  */
 export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Update {
   const add = withCopies(known, (copies) => [...copies, { ...copy, isInSync: false }]);
@@ -281,8 +281,8 @@ export function promoteOutdated(
   { copy, stamp, nowMs }: { copy: MirrorCopy; stamp: Stamp; nowMs: number },
 ): Update {
   return (current) => {
-    // Compare only the epoch. The register's generation changes when its voters are replaced, which the same
-    // `node lost` command may just have done.
+    // Compare only the volume's epoch, and not its generation. The generation changes when the nodes that
+    // vote on the volume are replaced, which the same `node lost` command may just have done.
     if (!isPrimary(known, current) || current.epoch !== known.epoch) return undefined;
     const next = takeOver(current, {
       holder: copy.nodeId,

@@ -43,7 +43,9 @@ export const VERDICTS = ["mirror", "neither", "holder", "unsure"] as const;
  */
 export type Verdict = typeof VERDICTS[number];
 
-/** The quality of a witness's connection to a node. */
+/**
+ * The quality of the connection to a volume's primary or mirror, as measured by a third node (the witness).
+ */
 export interface Reach {
   /** Fraction of the probes that the node's kernel has not answered, from 0 to 1. */
   loss: number;

@@ -131,8 +131,8 @@ function decisionIn(value: Register, stepId: string): Register | undefined {
 }
 
 /**
- * Completes a transaction if it has committed, and aborts it otherwise. The first register is completed last,
- * because it records the decision.
+ * Completes a transaction on several volumes if it has committed, and aborts it otherwise. The first volume's
+ * state is completed last, because it records the decision.
  */
 function* endStep(
   { id: stepId, volumes: [first, ...others] }: Pick<Transaction, "id" | "volumes">,

@@ -27,7 +27,10 @@ const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
 
 /** The home directory and host paths that an application has used so far, in the cluster or in Docker. */
 interface HomeHistory {
-  /** The home directory that the application keeps, unless its existing mounts point to another one. */
+  /**
+   * The home directory to which `~` keeps expanding for this application, unless its existing mounts point to
+   * another one.
+   */
   home?: string;
   /** Whether `home` was stored by the latest deployment, rather than guessed. */
   isRemembered?: boolean;

@@ -101,7 +101,7 @@ export class FailureDetector {
   readonly #stale = new Map<NodeView, number>();
   /** End times of the recent machine probes, used to limit how many run concurrently. */
   #probeEnds: number[] = [];
-  /** When the last {@linkcode MANY_DEATHS} machines were found silent. */
+  /** The times at which the last {@linkcode MANY_DEATHS} machines were found not to respond. */
   #deathsMs: number[] = [];
   #doubtsLeft = MAX_DOUBTS;
   #mustChoose = false;
@@ -205,8 +205,9 @@ export class FailureDetector {
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
     if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
-    // Others can reach this stale node, so only the direct link to it may be broken. Report its missing
-    // heartbeats by gossip. The node answers by gossip, which reaches the local node through other nodes.
+    // Other nodes can reach this seemingly silent node, so only the direct link to it may be broken. Report
+    // its missing heartbeats by gossip. The node then answers by gossip, which reaches the local node through
+    // other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
     this.#gossipDoubt(view.id, 0);
   }
