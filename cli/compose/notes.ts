@@ -12,7 +12,7 @@ const MAX_LENGTH = 1_000;
 export type Wording = string | Merging & Pick<Note, "text">;
 
 /**
- * Collects the notes about an application, without duplicates. There is one method per {@linkcode NoteKind}.
+ * Collects the notes about an application, without duplicates. Each method adds one {@linkcode NoteKind}.
  * Each prefixes the note with the value's file, line, column and key.
  */
 export class Notes {

@@ -378,7 +378,10 @@ export const OTHER_KEYS: KeyReaders = {
   ),
 };
 
-function ignoredKeys(kind: NoteKind, texts: Readonly<Record<string, string>>): KeyReaders {
+function ignoredKeys(
+  kind: Exclude<NoteKind, "problem">,
+  texts: Readonly<Record<string, string>>,
+): KeyReaders {
   return Object.fromEntries(
     Object.entries(texts).map(([key, text]): [string, KeyReaders[string]] => [
       key,
