@@ -117,8 +117,8 @@ function refuseMountPoint(directory: ForeignFile, name: string): void {
   try {
     directory.openUnresolved(name)[Symbol.dispose]();
   } catch (error) {
-    // Only a mount point (EXDEV) is an error here. The entry need not exist, and the script reports other
-    // problems.
+    // Fail only if the entry is a mount point (EXDEV). Ignore other path errors: the entry need not exist,
+    // and the copy script reports any other problem.
     if (!(error instanceof PathError)) throw error;
     if (error.errno === EXDEV) throw new RuntimeError("precondition", "it is a mount point");
   }

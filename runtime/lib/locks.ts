@@ -106,7 +106,7 @@ export class SharedLock {
   /** Runs `work` with the lock in shared mode, so that other shared operations can run at the same time. */
   share<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#alone.then(work);
-    const ended = done.catch(() => {}).finally(() => this.#sharing.delete(ended)); // the caller gets the error through `done`
+    const ended = done.catch(() => {}).finally(() => this.#sharing.delete(ended)); // Ignore errors here, because the caller gets them through `done`.
     this.#sharing.add(ended);
     return done;
   }

@@ -383,10 +383,10 @@ export interface FileCopy extends Disposable {
 export type PrimaryState =
   | { kind: "unmounted" }
   /**
-   * The volume is mounted and replicated to the mirrors in `peers`. Writes are blocked if any mirror is
-   * listed in `stalled`, which means that it is dead or cut off, or that its disk is full, failing or
-   * hanging. With `isGuess`, several mirrors are listed although only one may be at fault. The next call of
-   * `serve` then fails with an error that names the faulty one.
+   * The volume is mounted, and replicated to the mirrors in `peers`. Writes are blocked if `stalled` lists
+   * any mirror. A mirror is stalled if it is dead or cut off, or if its disk is full, failing or hanging.
+   * `isGuess` means that perhaps only one of the listed mirrors is at fault. The next call of `serve` then
+   * fails with an error that names it.
    */
   | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true }
   /** An operation is in progress that mounts or unmounts the volume, or changes its set of mirrors. */

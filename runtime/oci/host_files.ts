@@ -92,6 +92,6 @@ export function hostsFile(
 
 /** Writes a file with mode 0644, regardless of the agent's umask. `owner` is the host uid and gid of the container's root. */
 async function write(path: string, { text, owner }: { text: string; owner: number }): Promise<void> {
-  await Deno.writeTextFile(path, text, { mode: 0o644 }); // the agent's umask does not affect this mode, because Deno also calls chmod
+  await Deno.writeTextFile(path, text, { mode: 0o644 }); // The agent's umask does not affect this mode, because Deno also calls chmod.
   await Deno.chown(path, owner, owner);
 }

@@ -170,9 +170,9 @@ export class Members implements AsyncDisposable {
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
       records,
-      // Limit how long to wait for another agent with the same identity to answer at the old address. If the
-      // node has merely changed its address, no answer ever comes, and the node must still get a response
-      // before its own request times out.
+      // Limit the wait for the clone check, which calls the node at its old address. If the node has merely
+      // changed its address, no answer ever comes, and the node must get a response before its own request
+      // times out.
       isClone: (instance) =>
         Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {

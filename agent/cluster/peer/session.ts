@@ -113,8 +113,8 @@ export class PeerSession {
   async #connected(): Promise<Http2Link> {
     this.#closing.signal.throwIfAborted();
     const current = this.#current;
-    // Reuse the connection only if its key will remain valid, because the peer closes a connection when the
-    // key is removed.
+    // Reuse the connection only if the cluster key that authenticated it will remain valid. The peer closes a
+    // connection when that key is removed.
     if (current?.isOpen && this.#options.keys.isLasting(this.#key)) return current;
     this.renew();
     this.#dialling ??= this.#dial().finally(() => this.#dialling = undefined);

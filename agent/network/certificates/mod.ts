@@ -127,8 +127,8 @@ export class Certificates implements Feature {
   }
 
   /**
-   * Recreates `#orders` if the authority settings have changed. Orders in progress are aborted, but stay
-   * stored for the next attempt.
+   * Recreates the component that orders certificates (`#orders`) if the settings of the certificate authority
+   * have changed. Orders in progress are aborted, but stay stored for the next attempt.
    */
   #followAuthority(): void {
     const { config, settings, nodeId, cluster, network, locks, domainNetwork, nowMs, log } = this.#options;

@@ -223,8 +223,8 @@ export class NodeTunnel implements Feature {
     const end = parseTunnelEndpoint(record);
     if (id === this.#options.identity.nodeId) this.#isAnnounced = isDeepStrictEqual(end, this.#own.end);
     else if (end !== undefined) {
-      // A node with a new key moves to the end of the map. If two nodes announce the same key, the node that
-      // had the key first stays a peer.
+      // If the node's key has changed, move the node to the end of the map. If two nodes announce the same
+      // key, the earlier one in the map keeps its tunnel.
       if (this.#ends.get(id)?.publicKey !== end.publicKey) this.#ends.delete(id);
       this.#ends.set(id, end);
       this.#changed();

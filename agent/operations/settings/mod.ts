@@ -168,8 +168,8 @@ export class Settings implements Feature {
     const { records, network, signal } = this.options.cluster;
     const { nodeId, log } = this.node;
     const { counter, writer } = records.table.get(key)?.version ?? {};
-    // If this node wrote nothing, for example when unsetting a setting that was not set, there is nothing to
-    // apply.
+    // If this node did not write the setting's record, there is nothing for the other nodes to apply. This
+    // happens when unsetting a setting that was not set.
     if (counter === undefined || writer !== nodeId) return [];
     const request = { key, counter: BigInt(counter), writer };
     const calls = new Semaphore(MAX_CALLS);

@@ -77,8 +77,8 @@ export class ImageChoice {
     const { digests, failures } = await this.ask(due, signal);
     for (const service of request.services) {
       const { imageRef, imageDigest } = service.template!;
-      // Record a digest that was taken over from Docker as pulled, so that it is also remembered after the
-      // application's removal.
+      // If the template already has a digest, as after a migration from Docker, record it as if it had been
+      // pulled. It is then remembered even after the application's removal.
       if (policyOf?.(service) !== undefined && imageDigest !== "" && this.isRegistryTag(imageRef)) {
         digests.set(imageRef, imageDigest);
       }

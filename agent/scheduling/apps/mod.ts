@@ -544,7 +544,7 @@ function replicaCalls(
         await calls.stop(id, { by, isController: true });
       } catch (error) {
         if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
-        // If the workload's node is unreachable, it may still run the workload. Publish a tombstone, which
+        // The workload was not found, but an unreachable node may still run it. Publish a tombstone, which
         // stops the workload when that node comes back.
         driver.tombstone({ id, generation: 0n });
       }

@@ -74,8 +74,8 @@ export async function* readLogs(
   if (missing.length === 0) selection.requireEachIn(names);
   const withoutLog = names.filter((name) => !found.has(name) && !unreached.has(name));
   yield { case: "start", value: { names, withoutLog, isGroup: selection.isGroup } };
-  // Do not report missing nodes on a resumed call, because an agent that has just restarted wrongly sees
-  // other nodes as down. `followLogs` reports them if they really are.
+  // If the client is resuming a log stream, do not report unreachable nodes here. This agent may have just
+  // restarted, and then wrongly sees other nodes as down. `followLogs` reports them later if they really are.
   const reported = request.resume === undefined ? missing : [];
   for (const value of reported) yield { case: "missing", value };
   const reader = new NodeReader({ ...options, context });

@@ -393,8 +393,8 @@ class GroupMove {
     const placing = { ...this.#options, workload: first, companions };
     const node = await this.#cluster.place(first.request, placing);
     this.nodeId = node.id;
-    // Start the other members before yielding any step, so that the starts do not depend on the caller
-    // reading the steps.
+    // Start the accompanying workloads before yielding any progress, so that they start even if the caller
+    // stops reading.
     const failure = await this.#follow(companions, node.id);
     // If the new node has failed, leave the old instances of the workloads in place. The old node needs those
     // instances to run the workloads again; see stranded_workloads.ts.

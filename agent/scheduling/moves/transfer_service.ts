@@ -85,8 +85,8 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "the volumes that move with it have changed");
       }
-      // Block access to the managed directories until the workload is held stopped for the move. From then
-      // on, that hold keeps the volumes from being mounted at their paths.
+      // Block access to the volumes' managed directories until the workload has been stopped for the move.
+      // After that, the stopped workload's lease keeps the volumes from being mounted there.
       using _sealed = await volumes.copies.managedDirectories?.sealPlain(names);
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },

@@ -145,8 +145,8 @@ function homesOf(
   if (request.replica === undefined || request.onePerNode) return own;
   const added = pinnedDirectories(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));
   const constraints = parseConstraints(request.constraints);
-  // Ignore services that constraints keep on other nodes, because the same path then refers to a different
-  // directory.
+  // Ignore other services' directories on nodes that this request's constraints exclude. The same path is an
+  // unrelated directory there.
   const isExcluded = (nodeId: string) =>
     candidates.some((node) => node.id === nodeId && brokenConstraint(constraints, node) !== undefined);
   const others = uses.filter((use) =>

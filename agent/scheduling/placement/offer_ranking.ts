@@ -272,7 +272,10 @@ export class OfferRanking {
     return Math.max(reported, this.#options.least?.get(nodeId) ?? 0);
   }
 
-  /** Returns whether another node could be the better choice if the node `nodeId` had more workloads. */
+  /**
+   * Returns whether another eligible node ranks at least as high as `nodeId` apart from load, and so could
+   * become the better choice if `nodeId` had more workloads.
+   */
   hasAlternative(nodeId: string): boolean {
     return this.eligible().some((id) => id !== nodeId && this.#comparePrecedence(id, nodeId) <= 0);
   }

@@ -303,7 +303,10 @@ function taken({ kind, value, sharesDomain }: Address, holder: string): RuntimeE
 
 interface Holder {
   id: string;
-  /** Whether the owner is being stopped, so that the name will be available soon. */
+  /**
+   * Whether the workload or application that has the name is being stopped, so that the name will be free
+   * soon.
+   */
   isEnding: boolean;
   /** Suffix of the error message if the owner's node is unreachable; otherwise empty. */
   where: string;

@@ -140,7 +140,10 @@ export class BackupRuns {
     });
   }
 
-  /** Adds the snapshots to the catalogs, and removes expired ones. */
+  /**
+   * Adds the new restic snapshots to the catalogs of their backup repositories, and removes expired
+   * snapshots.
+   */
   async #store(
     open: readonly OpenRepository[],
     { task, participant, ids, dating, backups, contexts, atMs }: ConsistentBackup & {

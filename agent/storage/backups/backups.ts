@@ -344,7 +344,7 @@ export class Backups implements AsyncDisposable {
     } catch (error) {
       log.debug("cannot find earlier backups", { id, reason: reasonOf(error) });
     }
-    // A backup has finished in the meantime, and has already scheduled the next one.
+    // Do nothing if a backup has finished in the meantime, because it has already scheduled the next one.
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });

@@ -98,8 +98,8 @@ export class ScopedImages {
   }
 
   /**
-   * Throws `exhausted` if no further image name is allowed. Once the cluster has its maximum number of image
-   * records, a new one would push out the record of another application.
+   * Throws `exhausted` if the token's scope or the cluster already has the maximum number of named images. A
+   * further name would push out the record of another application's image.
    */
   #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();

@@ -186,8 +186,8 @@ export class SpareImages {
       if (imageDigest === "" || (!isProtected && latest.size === 0) || seen.has(key)) continue;
       seen.add(key);
       const version = versionName(imageRef, imageDigest);
-      // Keep the version that the workload runs, even if a newer one has since been loaded under the same
-      // name.
+      // For an image that was loaded from an archive, keep the version that the workload runs, even if a
+      // newer one has since been loaded under the same name.
       if (latest.has(version) || imageRecords.get(imageRef)) {
         needed.set(version, { imageRef, digest: imageDigest, nodeId });
       } else if (isProtected) {

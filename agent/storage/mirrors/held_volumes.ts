@@ -84,8 +84,8 @@ export class HeldVolumes implements AsyncDisposable {
   async vacate(name: string): Promise<void> {
     const { store, files, directories, groups, manager, note } = this.#context;
     const known = this.#volumes.get(name);
-    // A workload that an interrupted move has stranded is removed only after it has started elsewhere; see
-    // agent/scheduling/moves/stranded_workloads.ts.
+    // Keep the volume while an interrupted move has left one of its workloads stopped here. That workload is
+    // removed only after it has started elsewhere; see agent/scheduling/moves/stranded_workloads.ts.
     const isStranded = groups.heldElsewhere([name]).length > 0 && manager.usersOf(name).some(awaitsSuccessor);
     if ((known?.isLeaving || isStranded) && !known?.mount.isOpen) {
       throw refusal(name, { action: "give up", reason: "its move has not finished", code: "unavailable" });

@@ -67,8 +67,8 @@ export class Takeovers {
     const known = groups.ofWorkload(names, request.replica);
     if (known.some(isMirrored)) await this.#takeInTurn(known, { replica: request.replica, signal });
     else {
-      // Read the current registers, because the failed node may have removed the mirrors without publishing
-      // that.
+      // None of the volumes has a mirror, as far as this node knows. Read their current replicated state
+      // before refusing the takeover, because the published records can be out of date.
       const plain = (await this.#read(known)).find(({ holder }) => holder !== nodeId);
       if (plain !== undefined) throw refusal(plain.name, { action: "take over", reason: "it has no mirror" });
     }

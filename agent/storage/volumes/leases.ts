@@ -274,7 +274,8 @@ export class Leases implements AsyncDisposable {
    */
   async #expiring(withinMs: number): Promise<Set<string>> {
     const ids = new Set<string>();
-    // Read the clock first, so that a stall of the agent does not make a renewal look older than it is.
+    // Read the clock before the lease renewals. If the agent stalled in between, a later reading would make
+    // the renewals look older than they are.
     const soonMs = this.#options.fence.nowMs() + withinMs;
     const due = (id: string) => this.#deadlines?.get(id)?.filter(({ atMs }) => atMs <= soonMs) ?? [];
     for (const id of this.#deadlines?.keys() ?? []) if (await this.#endMs(due(id)) <= soonMs) ids.add(id);

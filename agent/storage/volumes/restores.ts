@@ -96,10 +96,10 @@ export class Restores {
   }
 
   /**
-   * Recreates the volumes of a lost cluster with their old ids. The names must be distinct. Their registers
-   * get a higher generation number, so the copies on any old machine that comes back count as outdated.
+   * Recreates the volumes of a lost cluster with their old ids. The names must be distinct. The volumes get a
+   * higher generation number, so that the copies on any old machine that comes back count as outdated.
    *
-   * `whenCopied` is called when all data is on disk, before any volume exists. If it throws, nothing has
+   * `whenCopied` is called when all data is on disk, but before any volume exists. If it throws, nothing has
    * changed.
    */
   async recover(
@@ -236,9 +236,9 @@ export class Restores {
 }
 
 /**
- * Atomically creates the directory of a volume's copy. If `mirroring` requires a disk image and this node can
- * store one, the content is written directly into an image, which is returned. If `whenRestored` throws,
- * nothing is left behind.
+ * Atomically creates this node's copy of a volume with the given content. If `mirroring` requires a disk
+ * image and this node can store one, writes the content directly into an image, and returns that image. If
+ * `whenRestored` throws, nothing is left behind.
  */
 export async function createCopy(
   volume: StoredVolume,

@@ -46,8 +46,8 @@ export async function holdWorkload(
   for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
     // Reject the move if the workload is still waiting to restart after an earlier, abandoned move. That
-    // restart would get the same generation (instance number) as the new instance on the other node. Mirrored
-    // volumes are exempt, because their restart may be pending forever if this node's disk has failed.
+    // restart would get the same generation number as the new instance on the other node. Allow it for
+    // mirrored volumes, because the restart may never happen if this node's disk has failed.
     if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) {
       throw refusal(id, "it is starting again after another move");
     }

@@ -57,7 +57,8 @@ export function nodeBlockers(
     if (conditions.length > 0) add(name, `reports a problem with its ${printable(conditions.join(" and "))}`);
   }
   for (const [name, reason] of Object.entries(missing)) add(name, `does not respond: ${printable(reason)}`);
-  // If all other nodes look faulty, this node may be the one that is cut off, so it is a suspect too.
+  // If all other nodes look faulty, the called node may be the one that is cut off, so name it as a possible
+  // cause too.
   const self = members.find(({ isSelf }) => isSelf)?.name ?? "";
   const isAlone = live.every(({ name }) => name === self || found.has(name));
   return Array.from(found, ([name, text]) => ({

@@ -4,7 +4,7 @@ import type { FileSystem } from "../file_system.ts";
 import type { Image } from "../image.ts";
 import type { SystemCalls } from "../system_calls.ts";
 
-/** Amount of deleted data that triggers a trim, in bytes. */
+/** Amount of deleted data after which a volume's file system is trimmed to free that disk space, in bytes. */
 const TRIGGER_BYTES = 16 << 20;
 /**
  * Minimum size of a free extent that is trimmed, in bytes. Each trimmed extent blocks the workload's writes
@@ -65,7 +65,10 @@ export class Trimmer {
     }
   }
 
-  /** Returns how many more bytes the image occupies than the files in it. */
+  /**
+   * Returns how much more disk space the volume's sparse image occupies than the files in it, in bytes.
+   * Trimming can free this much.
+   */
   async #excessBytes(): Promise<number> {
     const { image, fileSystem } = this.#parts;
     return 512 * (await Deno.stat(image.path)).blocks! - await fileSystem.usedBytes();

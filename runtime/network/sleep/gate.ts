@@ -63,7 +63,7 @@ export type GateState =
 export interface GateOptions {
   /**
    * How long a packet for a sleeping workload is held, in milliseconds. A retransmission of the packet
-   * restarts this time. It is also how long the gate waits for a waking workload to listen.
+   * restarts this time. It is also the timeout for a waking workload to start listening.
    */
   timeoutMs: number;
   /**

@@ -81,7 +81,8 @@ export class PacketQueue implements AsyncDisposable {
       // Keep a GSO batch of datagrams as one packet, because the firewall has counted it as one.
       ...[CFG_MASK, CFG_FLAGS].flatMap((type) => attribute(type, uint32(CFG_F_GSO))),
     ]);
-    // Read once to check for an error. The kernel has already queued any error when `send` returns.
+    // Read once to check whether the kernel has rejected the configuration. Any error is already queued when
+    // `send` returns.
     const first = isSent ? this.#receive() : [];
     if (!isSent || first[0]?.type === NLMSG_ERROR) {
       const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : lastErrno();

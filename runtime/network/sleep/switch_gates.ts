@@ -2,8 +2,8 @@ import { Gate, type GateOptions } from "./gate.ts";
 import type { QueuedPacket } from "./packet_queue.ts";
 
 /**
- * While a service is temporarily unavailable, how long a connection is held until the service has a new
- * container, and then how long until that container listens, in milliseconds.
+ * Timeout for holding a connection to a temporarily unavailable service, in milliseconds. It applies twice:
+ * until the service has a new container, and then until that container listens.
  */
 export const SWITCH_WAIT_MS = 30_000;
 /**

@@ -92,8 +92,8 @@ export class Writers {
   /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
     if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
-    // A record with a spawn request stays in force only if its revoked writer had a reason to store it: the
-    // workload was its own, or that of a lost node. Any other request has never run, so it is quarantined.
+    // Keep a stored spawn request only if it is for a workload of the writer itself, or of a revoked node. A
+    // writer has no reason to store any other request, so such a record is quarantined.
     const [, nodeId] = key.split("/");
     return nodeId === writer || this.isRevoked(nodeId) ? "kept" : "suspended";
   }

@@ -15,7 +15,10 @@ export const MAX_FURTHER_SUBNETS = 16;
 export interface SubnetClaim {
   /** The subnet, in IPv4 CIDR notation. */
   cidr: string;
-  /** Time of the claim, in milliseconds since the Unix epoch. */
+  /**
+   * When the node claimed the subnet, in milliseconds since the Unix epoch. In a conflict, the older claim
+   * wins.
+   */
   sinceMs: number;
 }
 
@@ -235,7 +238,8 @@ export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)
 /** Returns, for each claim that loses a conflict, the id of a node that wins. */
 function findRivals(sorted: readonly Entry[]): Map<SubnetClaim, string> {
   const rivals = new Map<SubnetClaim, string>();
-  // A stack of the enclosing subnets is enough, because two subnets overlap only if one contains the other.
+  // Keep a stack of the subnets that enclose the current one. This finds all conflicts, because two subnets
+  // can overlap only if one contains the other.
   const containing: Entry[] = [];
   for (const entry of sorted) {
     while (containing.length > 0 && containing.at(-1)!.end <= entry.start) containing.pop();

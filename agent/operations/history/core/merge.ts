@@ -104,8 +104,8 @@ export function mergeIncidents(
 }
 
 /**
- * Returns whether the local incident `own` concerns an instance that the rest of the cluster had already
- * replaced while the local node was cut off.
+ * Returns whether the incident `own`, which this node recorded, concerns a workload instance that the rest of
+ * the cluster had already replaced while this node was cut off.
  */
 function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boolean {
   const topic = topicOf({ ...own, kind: "node-down" });

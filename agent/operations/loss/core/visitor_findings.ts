@@ -184,8 +184,8 @@ function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undef
 }
 
 /**
- * Returns the floating addresses and ingress commands through which the clients of a published port are known
- * to arrive, each with the node that currently has it.
+ * Returns the ways by which clients are known to reach a published port: floating IP addresses, or the
+ * operator's ingress command. Each comes with the node to which it currently leads.
  */
 function ingressesOf({ hostAddress }: HostPorts, { live, ways }: ServiceContext): readonly Ingress[] {
   if (hostAddress === undefined) return ways;

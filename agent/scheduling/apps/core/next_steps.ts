@@ -387,8 +387,8 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 }
 
 /**
- * Returns the step that marks a rollout as failed. Returns no step while it is too early to tell which new
- * replicas keep running with their data, and so must not be rolled back.
+ * Returns the step that marks a rollout as failed. New replicas that keep running with persistent data must
+ * not be rolled back, so this returns no step until it is clear which replicas those are.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;

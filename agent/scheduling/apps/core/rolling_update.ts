@@ -227,8 +227,8 @@ export class RollingUpdate {
         wanted,
         obsolete,
         receiving,
-        // Use `filter` instead of `every` to evaluate all replicas, because `memory` drops observations that
-        // are not repeated.
+        // Use `filter` instead of `every`, so that all replicas are evaluated. `memory` forgets how long a
+        // replica has been ready unless it is asked on each evaluation.
         isReady: wanted.filter((replica) => !this.#isReady(replica)).length === 0,
         isOpen: !obsolete.some((each) => receivers.has(each) || selected.has(each.workload.id)) ||
           wanted.some(({ id }) => instances.has(id) || memory.isBusy(`start ${id}`)),

@@ -217,8 +217,8 @@ export class StartPlan {
   }
 
   /**
-   * Returns the name of an unreachable node on which an earlier instance of a replica may still write to one of
-   * the replica's shares. A node whose workloads are unknown counts too.
+   * Returns the name of an unreachable node on which an earlier instance of this replica may still be writing
+   * to one of its network shares. An unreachable node whose workloads are unknown counts too.
    */
   #absentWriter(replica: DesiredReplica): string | undefined {
     const { application, absentNodes } = this.#situation;

@@ -153,8 +153,9 @@ export function checkEntry(
 }
 
 /**
- * Returns every mount that a workload might have. For a large spawn request, nodes publish only one mount of
- * each kind, without its target, so the rest must be looked up or assumed.
+ * Returns every mount that a workload might have. If its spawn request is large, nodes publish only one mount
+ * of each kind. The mounts are then taken from the application's revisions or, failing that, assumed to be as
+ * broad as possible.
  */
 function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredMounts, "releases">): Mount[] {
   if (mounts.every(({ target }) => target !== "")) return mounts;

@@ -94,7 +94,10 @@ export function setMinCopies(
   };
 }
 
-/** Lowers `minCopies` to `count`, on an operator's decision. Any node may propose it. */
+/**
+ * Returns the update of a volume's replicated state that lowers `minCopies` to `count`, on an operator's
+ * decision. Any node may propose it, not only the primary.
+ */
 export function lowerMinCopies(count: number): Update {
   return (current) =>
     minCopiesOf(current) > count ? amend(current, { minCopies: count })(current) : undefined;
@@ -308,9 +311,9 @@ export function promoteUnchanged(known: Register, to: string): Update {
 }
 
 /**
- * Returns the primary role from the target of a failed move (`from`) to the original node (`to`). Rejected
- * unless the volume was unmounted cleanly: `from` would then fall out of sync, and could not take over again
- * if `to` turns out to be gone.
+ * Returns the update of a volume's replicated state that gives the primary role back from the target of a
+ * failed move (`from`) to the original node (`to`). It applies only if the volume was unmounted cleanly.
+ * Otherwise `from` would fall out of sync, and could not take over again if `to` turns out to be gone.
  */
 export function giveBack(nodes: { from: string; to: string }): Update {
   return (current) => current.mirroring?.isClean ? promote(nodes)(current) : undefined;

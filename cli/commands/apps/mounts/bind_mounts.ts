@@ -158,8 +158,8 @@ function requireReviewed({ entry, source }: Allowance, { project, action }: Moun
 }
 
 /**
- * Adds entries to the node's mount allowlist, reserved so that no API token can use them before the
- * deployment. Returns a function that removes them again.
+ * Adds host paths to the node's mount allowlist for an application. Also reserves them, so that no client
+ * with an API token can mount them before this deployment does. Returns a function that removes them again.
  */
 export async function allowPaths(
   allowances: readonly Allowance[],

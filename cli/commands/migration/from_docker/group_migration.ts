@@ -126,8 +126,8 @@ function migrationOf(move: MigrationPlan, deployment: Deployment): Migration & {
 }
 
 /**
- * Returns a plan's input to the downtime forecast. Predicts which volumes `planTransfers` will copy while
- * Docker is still running.
+ * Returns the facts about one project's migration that are needed to estimate its downtime. Predicts which
+ * volumes `planTransfers` will copy while the project is still running in Docker.
  */
 function migratingProject(plan: MigrationContext): MigratingProject {
   const project = { ...plan.move, directories: plan.managedPlan.folders };

@@ -32,7 +32,7 @@ export interface FoundDocker extends Pick<MigrationSource, "docker" | "project">
   info: DockerInfo;
 }
 
-/** One project's position in a migration of several projects. */
+/** What a project's migration needs to know about the other projects that are migrated with it. */
 export interface GroupMigration extends FoundDocker, Pick<MigrationPlan, "others"> {
   /**
    * The other projects of the migration that are deployed after this one, or that are stopped without being

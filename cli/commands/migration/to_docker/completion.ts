@@ -97,8 +97,8 @@ async function returningProjectOf(
   { application, folder, cwd, env, selection, services }: MigrationToDocker,
   { options, api, io }: Undoing,
 ) {
-  // Set the options that the journal lacks to undefined explicitly. JSON drops undefined values, so these
-  // options would otherwise be inherited from the command's options for another project.
+  // Explicitly set the options that the stored selection lacks to undefined. JSON has dropped them, so the
+  // current command's values, which are for another project, would otherwise apply.
   const own = selection &&
     { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
   return {

@@ -17,7 +17,7 @@ interface Summarized {
  */
 export const BUCKETS = 128;
 
-/** Returns the index of a node's bucket. */
+/** Returns the index of the hash bucket in which a node's state version is compared with other nodes. */
 export function bucketOf(nodeId: string): number {
   return hashText(nodeId)[0] & (BUCKETS - 1);
 }
