@@ -166,10 +166,10 @@ function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
  * `idleMs` is the time since the mirror's latest write, and `awayMs` the time since the agent became
  * unreachable.
  *
- * Writes count as ceased once the usual gap between heartbeat writes has passed. If the machine is known to
- * have outlived its agent, it may just be overloaded, and gets twice that gap. That is the case if it has
- * written since, or if the `agent` was stopped deliberately. Only the silence since the agent's end counts
- * then.
+ * Normally, writes count as ceased once the usual gap between heartbeat writes has passed. But the machine
+ * may be known to have outlived its agent, because it has written since or the `agent` was stopped
+ * deliberately. It may then just be overloaded, so it must be silent for twice that gap after the agent
+ * became unreachable.
  */
 export function judgeWrites(
   { idleMs, awayMs, agent }: { idleMs: number | "unknown"; awayMs: number; agent?: Absence["agent"] },

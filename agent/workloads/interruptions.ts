@@ -158,7 +158,8 @@ export async function endRun(
   workload.setTimer(undefined);
   const { hold, record } = workload;
   const isMoving = hold !== undefined || (record.isHeld === true && record.isMoving === true);
-  // Store the labels before stopping, so that the next agent restarts the process if this agent is killed.
+  // Store the container's labels before stopping its process. If this agent is killed, the labels tell the
+  // next agent to restart the process.
   await engine.setLabels(workload.id, { ...HELD_LABELS, ...movingLabels(isMoving) });
   workload.record = { ...workload.record, isHeld: true, isMoving };
   workload.enter("backing-off", reason, code);

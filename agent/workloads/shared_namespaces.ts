@@ -91,9 +91,9 @@ export async function startJoined<T>(
   try {
     return await start();
   } catch (error) {
-    // The start may have failed because the owner of the joined network must be restarted with the seccomp
-    // filter against setuid files. Several workloads can join at once. One restart serves them all, and their
-    // starts fail while the owner's network is missing.
+    // The workload whose network this one joins may first need a restart with the seccomp filter against
+    // setuid files. Several workloads can join at once, and one restart serves them all. So also retry a
+    // start that has failed during such a restart, while the network was missing.
     const isUnfiltered = error instanceof UnfilteredNetworkError;
     if (!isUnfiltered && !queue.isBusy(key)) throw error;
     permit[Symbol.dispose]();

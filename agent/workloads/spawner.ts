@@ -356,7 +356,10 @@ export async function reservePorts(
   return stack;
 }
 
-/** Returns a workload's network rules: the rules of the policies, plus the workload's own. */
+/**
+ * Returns a workload's network rules: those that the cluster's policies impose, plus those that the workload
+ * itself requests.
+ */
 export function networkRulesFor(
   { isInternal, isInternetOnly }: WorkloadSpec,
   ofPolicies: Admission["networkRules"],

@@ -204,7 +204,10 @@ export class Workload {
     this.#changed(this);
   }
 
-  /** Changes the phase. A reason that stays the same keeps its code. */
+  /**
+   * Changes the workload's phase. If `code` is omitted and `reason` is unchanged, the previous reason code is
+   * kept.
+   */
   enter(phase: Phase, reason = "", code?: ReasonCode): void {
     if (reason !== this.reason || code !== undefined) this.reasonCode = code;
     if (phase !== "backing-off" && phase !== "starting") this.isBooting = false;

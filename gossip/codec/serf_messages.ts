@@ -83,7 +83,7 @@ export function encodeLeave(message: LeaveIntent): Uint8Array {
     .string("Node").string(message.node).string("Prune").bool(message.prune).finish();
 }
 
-/** Encodes a join intent, with its type byte. */
+/** Encodes the Serf message that announces a join, including its type byte. */
 export function encodeJoin(message: JoinIntent): Uint8Array {
   return new MsgpackWriter().byte(SerfType.join).map(2).string("LTime").int(message.ltime)
     .string("Node").string(message.node).finish();

@@ -123,7 +123,10 @@ export class AntiEntropy {
     this.#arm(nowMs + random.float() * config.pushPullIntervalMs);
   }
 
-  /** Records that a node has joined or left. Schedules an early exchange after many such changes. */
+  /**
+   * Records that a node has joined or left. After many such changes, the next exchange of full states is
+   * brought forward.
+   */
   changed(): void {
     this.#changes++;
     if (this.#isEarly || this.#timer === undefined) return;

@@ -133,7 +133,10 @@ function digestOf(name: string, payload: Uint8Array): number {
   return crc32(payload) * 0x20_0000 + (hash & 0x1f_ffff);
 }
 
-/** Sorts the events of a slot, so that its encoding does not depend on the order in which they arrived. */
+/**
+ * Sorts the user events that share a Lamport time, so that their encoding does not depend on the order in
+ * which they arrived.
+ */
 function inOrder({ ltime, events, hashes }: Slot): EventSlot {
   if (events.length < 2) return { ltime, events };
   const order = [...events.keys()].sort((a, b) =>

@@ -16,7 +16,7 @@ export interface StepOptions {
   signal: AbortSignal;
   log: Log;
   onStep?: StepObserver;
-  /** Called with the error of each rollback that fails. */
+  /** Called with the error whenever a step cannot be rolled back. */
   onLeft?: (error: unknown) => void;
 }
 

@@ -66,7 +66,10 @@ export async function checkSignatures(
   return labels;
 }
 
-/** Searches the registry until each rule has a valid signature. Returns the reason if the search fails, otherwise undefined. */
+/**
+ * Searches the registry for signatures of the image until each of `searches` has found a valid one. Returns
+ * the reason if the search fails, otherwise undefined.
+ */
 async function ask(
   image: SignedImage,
   searches: readonly SignerSearch[],

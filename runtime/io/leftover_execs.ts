@@ -78,8 +78,8 @@ export class LeftoverExecs implements AsyncDisposable {
   }
 
   /**
-   * Returns the health check shell that was left in a container, at most once. The caller must resume or kill
-   * the shell.
+   * Returns the health check shell that an earlier agent has left running in a container. Later calls return
+   * undefined. The caller must resume or kill the shell.
    */
   takeShell(id: string): Leftovers["shell"] {
     const found = this.#containers.get(id);

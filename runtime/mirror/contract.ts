@@ -79,7 +79,7 @@ export interface BlockStore {
    * files, and not for a running workload: a database writes zeros in order to reserve disk space.
    */
   copy(id: string, image: string, options?: { skipsZeros?: boolean }): BlockCopy;
-  /** Returns the ids of the copies that have daemons or mounts. */
+  /** Returns the ids of the volume copies on this node that have a running daemon or a mount. */
   active(): Promise<string[]>;
   /**
    * Kills the daemons and removes the mounts of a copy at once, even if they are blocked. The image file can

@@ -41,7 +41,10 @@ export type BlockStoreOptions =
   & Pick<CopyContext, "log">
   & { stateDir: string };
 
-/** The copies of a node, served by qemu-storage-daemon. Disposal leaves the daemons and mounts in place. */
+/**
+ * This node's copies of mirrored volumes, served by qemu-storage-daemon. Disposal leaves the daemons and
+ * mounts in place.
+ */
 export class QemuBlockStore implements BlockStore, Disposable {
   readonly #options: BlockStoreOptions;
   readonly #calls = new SystemCalls();

@@ -52,8 +52,8 @@ export class SpaceGuard {
   }
 
   /**
-   * Starts a process that stops a mirror's NBD daemon as soon as the mirror's disk image grows on a disk that
-   * is too full. Throws `failed`.
+   * Starts a process that watches a mirror's disk image. If the image grows while the disk is too full, the
+   * process stops the mirror's NBD daemon. Throws `failed`.
    */
   async watch(exported: Daemon): Promise<void> {
     const running = await exported.process();

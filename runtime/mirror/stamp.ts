@@ -57,8 +57,8 @@ export interface CopyAge {
    */
   stamp?: Stamp;
   /**
-   * Whether the machine has run continuously since the primary wrote a version stamp to the copy. If so, the
-   * machine cannot have been restored from a snapshot since.
+   * Whether the machine has run without interruption since the primary wrote the version stamp to this copy.
+   * If so, the machine cannot have been reset to an older snapshot since.
    */
   isUninterrupted: boolean;
 }

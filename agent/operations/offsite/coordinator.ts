@@ -302,7 +302,7 @@ export class Coordinator implements AsyncDisposable {
   }
 }
 
-/** Returns the progress record, updated with a new backup. */
+/** Returns the progress record of offsite backups, updated with a backup that was just written. */
 export function withBackup(progress: OffsiteProgress, { label, saved }: WrittenBackup): OffsiteProgress {
   const stored = saved.volumes.filter(({ snapshot }) => snapshot !== "");
   return {

@@ -150,7 +150,8 @@ interface Holding {
 class UsageIndex {
   readonly #holdings = { client: new Map<string, Holding>(), workload: new Map<string, Holding>() };
   /**
-   * The client and workload to which each slot is charged, with the client's network in place of the address.
+   * The client and the workload that each pool slot counts against. A client is identified by its network
+   * instead of its address.
    */
   readonly #keys = new Map<PoolSlot, PoolUser>();
 

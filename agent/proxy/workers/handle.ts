@@ -108,7 +108,7 @@ export class WorkerHandle {
   async #sample(): Promise<void> {
     if (!this.#started || this.#skips-- > 0) return;
     const before = this.#last;
-    // Suspends sampling until this call returns, so that calls do not pile up on a slow worker.
+    // Skip further samples until the worker has answered, so that calls do not pile up on a slow worker.
     this.#skips = Infinity;
     this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
   }

@@ -716,9 +716,9 @@ export class AppStore
   }
 
   /**
-   * Stores a value for an application's record of host directories that takes effect only once {@linkcode
-   * putRecord} has made `revision` the desired one. Afterwards, call {@linkcode putDirectories} with the same
-   * value, because nodes that run version 0.4.0 ignore pending values.
+   * Stores a pending value in an application's record of host directories. The value takes effect only once
+   * {@linkcode putRecord} has made `revision` the desired revision. Afterwards, call {@linkcode
+   * putDirectories} with the same value, because nodes that run version 0.4.0 ignore pending values.
    */
   async putPendingDirectories(
     name: string,

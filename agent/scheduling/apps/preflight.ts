@@ -116,9 +116,9 @@ export class Preflight {
   }
 
   /**
-   * Returns where the new replicas fit, which old services' data they use, and warnings about nodes that do
-   * not respond or cannot open a port. Throws `RuntimeError` if no node accepts a replica, or if the replicas
-   * do not all fit.
+   * Checks a revision before its rollout. Returns where the new replicas fit, which old services' data they
+   * use, and warnings about nodes that do not respond or cannot open a port. Throws `RuntimeError` if no node
+   * accepts a replica, or if the replicas do not all fit.
    */
   async check(
     application: string,

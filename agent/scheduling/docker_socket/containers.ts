@@ -224,9 +224,9 @@ function currentInstance(
 }
 
 /**
- * Returns Docker's state for a replica slot. The state stays "running" while the slot's container is being
- * replaced, because its virtual address then leads to another replica, or holds connections until the new
- * container is up.
+ * Returns the state that the Docker API reports for a replica. The state stays "running" while the replica's
+ * container is being replaced, because its virtual address then leads to another replica, or holds
+ * connections until the new container is up.
  */
 function stateOf(
   instance: ListedInstance | undefined,

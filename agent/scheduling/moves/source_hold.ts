@@ -32,7 +32,7 @@ export interface SourceHoldOptions extends ReceiveOptions {
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   /**
    * Returns whether the move is committed, so that the workload stays on this node. The source node then
-   * keeps its instance stopped until the move removes it.
+   * keeps its own instance stopped until that instance is removed at the end of the move.
    */
   isSettled(): boolean;
   /** Called on disposal if the move was not committed, while the lease is still valid. */

@@ -135,7 +135,10 @@ export interface SourceLease extends AsyncDisposable {
   volumes: readonly string[];
 }
 
-/** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
+/**
+ * This node's role in the placement of workloads: tells other nodes whether it can run a workload, starts
+ * workloads, and publishes its own state.
+ */
 export class LocalNode {
   readonly #options: LocalNodeOptions;
   /** Cache of the workload states that this node publishes. An entry is reused until its workload changes. */

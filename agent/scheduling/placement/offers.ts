@@ -172,7 +172,10 @@ async function callFor(
   }
 }
 
-/** Returns a request for a dry run, without its commands and routes. They may contain secrets, and offers do not depend on them. */
+/**
+ * Returns a dry-run copy of a spawn request, without its commands and routes. These may contain secrets, and
+ * do not affect whether a node can run the workload.
+ */
 function withoutCommands(request: VmSpawnRequest): VmSpawnRequest {
   return {
     ...request,

@@ -9,9 +9,9 @@ import { isPinned } from "../directories.ts";
 import { invalid } from "../invalid.ts";
 
 /**
- * Returns the name of the home node of a workload's application. On that node, the workload bind-mounts the
- * project's small read-only paths, while other nodes give it copies. Returns undefined if it mounts no such
- * paths.
+ * Returns the name of the node that has a workload's project directory (its home node), if the workload
+ * mounts small read-only paths from that directory. Otherwise returns undefined. That node bind-mounts the
+ * paths, while other nodes give the workload copies of them.
  */
 export function preferredHome({ mounts }: Pick<VmSpawnRequest, "mounts">): string | undefined {
   return mounts.find(hasCopy)?.home;

@@ -159,8 +159,9 @@ export class ImageGarbage {
   }
 
   /**
-   * The amount that should stay free before unused images are deleted. Regardless of `imageDiskLimit`, they
-   * are deleted before the disk reserve is reached.
+   * Returns how much of a disk should stay free. Unused images are deleted if less is free. Regardless of
+   * `imageDiskLimit`, the amount is larger than the disk reserve, so that images are deleted before the
+   * reserve is reached.
    */
   readonly #headroom: Wanted = (resource, total) => {
     const { imageDiskLimit, diskReserve: share } = this.#options;

@@ -120,8 +120,8 @@ export class EligibleNodes {
   }
 
   /**
-   * Asks the given nodes whether they could run a group, skipping those that were asked recently. Never
-   * throws.
+   * Asks the given nodes whether they could run the workloads of `group`. Skips nodes that were asked
+   * recently. Never throws.
    */
   async ask(group: MirroredGroup, nodeIds: readonly string[]): Promise<void> {
     const { questions } = group;

@@ -55,8 +55,8 @@ const COMPARE_MS = 7 * 86_400_000;
  */
 const MAX_WAIT_MS = LEASE_MS;
 /**
- * How long the primary may fail to mount a volume with `min_copies` copies although enough nodes with copies
- * are reachable, in milliseconds. A mirror then takes over.
+ * How long the primary may fail to mount a volume with `min_copies` copies, although enough nodes with copies
+ * are reachable. After that, a mirror takes over. In milliseconds.
  */
 const MAX_SHORT_MS = 10_000;
 
@@ -191,8 +191,8 @@ export class HeldVolume {
   }
 
   /**
-   * Waits for the volume's missing copies, like `Repairs.complete`, but starts the resyncs at once instead of
-   * at the next tick.
+   * Waits until the volume has all its copies, like `Repairs.complete`, but starts the resyncs at once
+   * instead of at the next periodic repair.
    */
   completeCopies(signal?: AbortSignal): Promise<void> {
     if (this.isHeld) this.#begin("repair", this.#tasks.repair);

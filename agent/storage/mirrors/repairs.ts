@@ -137,7 +137,10 @@ export class Repairs {
     return Array.from(this.#failures.values(), ({ reason }) => reason).join("; ") || undefined;
   }
 
-  /** Lets the source or destination node of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
+  /**
+   * Lets the source or destination node of a move have a copy of the volume beyond the configured number, for
+   * {@linkcode MOVE_PEER_MS}.
+   */
   keepCopyOn(nodeId: string, role: MovePeer["role"]): void {
     this.#movePeer = { nodeId, role, untilMs: performance.now() + MOVE_PEER_MS };
   }

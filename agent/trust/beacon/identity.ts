@@ -60,7 +60,10 @@ export function nodeIdOf(publicKey: Uint8Array): string {
   return bytes.toString("hex").replace(/^(.{8})(.{4})(.{4})(.{4})(.{12})$/, "$1-$2-$3-$4-$5");
 }
 
-/** Verifies a signature in a context. Returns false for any invalid input, and never throws. */
+/**
+ * Verifies a signature that was made for the purpose `context`. Returns false for any invalid input, and
+ * never throws.
+ */
 export function verify(
   publicKey: Uint8Array,
   context: SigningContext,

@@ -182,8 +182,8 @@ class HealthWatch implements AsyncDisposable {
   }
 
   /**
-   * Stops the checks and kills their processes. Does not wait for a {@linkcode hold} to be released, because
-   * its owner may be waiting for the caller.
+   * Stops the health checks and kills their processes. Does not wait until a {@linkcode hold} is released,
+   * because the code that called `hold` may itself be waiting for this disposal.
    */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the workload is no longer checked"));

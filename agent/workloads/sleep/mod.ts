@@ -325,7 +325,7 @@ export class Sleeper implements WorkloadSleeper {
     }
   }
 
-  /** Holds the requests of a workload and enters the phase "sleeping". */
+  /** Puts a workload into the phase "sleeping", and queues its incoming requests until it wakes up. */
   async #rest(workload: Workload): Promise<void> {
     await this.#hold(workload);
     this.#enter(workload);

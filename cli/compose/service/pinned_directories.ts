@@ -75,8 +75,8 @@ export function completeDirectories({ section, project, template }: ServiceDraft
 }
 
 /**
- * Pins read-only bind mounts of directories that a service writes to, so that the readers run on the writer's
- * node and see the files.
+ * Sets `pinned` on each read-only bind mount of a directory that a service writes to. The reading services
+ * then run on the same node as the writing one, and see its files.
  */
 export function pinReaders(services: readonly Service[]): void {
   const written = services.flatMap(({ template }) =>

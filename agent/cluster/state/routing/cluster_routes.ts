@@ -191,8 +191,8 @@ export class ClusterRoutes {
   }
 
   /**
-   * Returns the upstream for requests to a node's workloads; undefined if the node does not accept requests from
-   * other nodes.
+   * Returns where to forward requests for the workloads on another node. Undefined if that node does not
+   * accept forwarded requests.
    */
   #upstream(nodeId: string, hostPort: number): Upstream | undefined {
     const member = this.#options.membership.members().get(nodeId);

@@ -72,7 +72,7 @@ export class Claims {
     return this.#sorted.reduce<Entry | undefined>((a, b) => a && wins(a, b) ? a : b, undefined)?.nodeId;
   }
 
-  /** Replaces the claim of a node; undefined removes it. */
+  /** Replaces the subnets that a node claims. Undefined removes the node's claim. */
   set(nodeId: string, claim: Claim | undefined): void {
     this.#rivals = undefined;
     if (this.#claims.delete(nodeId)) this.#sorted = this.#sorted.filter((each) => each.nodeId !== nodeId);

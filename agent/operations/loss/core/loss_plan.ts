@@ -347,8 +347,9 @@ function withoutNodeBackup(
 function needsGeneration(register: Register, loss: Loss): boolean {
   const left = votersLeft(register, loss);
   const away = left.filter((voter) => !isLiveVoter(loss.snapshot, voter));
-  // Require enough reachable voters: a majority or, if fewer than that are left, all remaining ones.
-  // Otherwise, an unreachable voter may be the only one that knows the latest decision about the volume.
+  // Of the nodes that vote on the volume's state, a majority must be reachable, or all remaining ones if
+  // fewer than a majority are left. Otherwise an unreachable node may be the only one that knows the latest
+  // decision about the volume.
   if (left.length - away.length < Math.min(left.length, majorityOf(register))) {
     throw loss.needs(`volume "${register.name}" needs the vote of`, away.map(({ nodeId }) => nodeId));
   }

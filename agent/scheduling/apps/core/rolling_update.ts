@@ -218,8 +218,8 @@ export class RollingUpdate {
     return Array.from(Map.groupBy(replicas, ({ slot }) => laneOf(slot, lanes)), ([at, wanted]) => {
       const obsolete = others.get(at) ?? [];
       const receiving = obsolete.filter((each) => receivers.has(each));
-      // If an old replica fails to start again, it probably needs the capacity that the new replica uses. So
-      // stop the new one first.
+      // In a rollback, a drained replica that fails to start again probably lacks the capacity that its
+      // replacement uses. So stop the replacement first.
       const lacksCapacity = wanted.some(({ id }) =>
         this.#drained.has(id) && memory.failureOf(`start ${id}`)?.count
       );

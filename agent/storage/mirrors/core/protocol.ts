@@ -290,9 +290,9 @@ function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const isReplaced = age === "gone" || isDisputed(value, mirror.id);
   if (!isReplaced) {
     const { stamp } = yield* ownAge();
-    // Do not overwrite a mirror that is newer than the primary's copy: it is set aside after the mount. Also
-    // skip an in-sync mirror that has all writes. It must stay eligible for promotion, so it is left to the
-    // next `reconcile`.
+    // Do not overwrite a mirror that is newer than the primary's copy, because its data is set aside after
+    // the mount. Also skip an in-sync mirror that has all writes: it must remain able to become the primary,
+    // so the next `reconcile` handles it.
     if (isFarBehind(stamp, age.stamp)) return false;
     if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
   }

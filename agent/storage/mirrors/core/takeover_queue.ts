@@ -44,7 +44,9 @@ export interface Takeover {
  * Decides when each takeover begins, and whether repairs must wait. All times are monotonic, in milliseconds.
  */
 export class TakeoverQueue {
-  /** The queued takeovers: dependencies first, and otherwise in order of arrival. */
+  /**
+   * The queued takeovers. Workloads that others depend on come first; otherwise the order is that of arrival.
+   */
   #waiting: Takeover[] = [];
   /** The running takeovers, each with the time at which it began. */
   readonly #running = new Map<Takeover, number>();

@@ -72,7 +72,10 @@ export function isLossy({ loss }: Pick<Reach, "loss">): boolean {
   return loss >= BAD_LOSS;
 }
 
-/** Returns the witness's verdict for a measurement over several seconds. */
+/**
+ * Decides whether a volume's primary or its mirrors are at fault, from the packet loss that a third node has
+ * measured to each of them over several seconds.
+ */
 export function judge({ holder, mirrors }: Evidence): Verdict {
   const allMirrors = (test: (mirror: Reach) => boolean) => mirrors.length > 0 && mirrors.every(test);
   if (holder.loss < 1 && allMirrors(({ loss }) => loss === 1)) return "mirror";

@@ -38,7 +38,10 @@ export interface PathFacts {
    * whose volume is on another node.
    */
   readonly type: "file" | "folder" | "absent" | "other" | "away";
-  /** Whether the path can be replaced with a small copy that is stored in the revision. */
+  /**
+   * Whether the path is small enough that a copy of its files can be stored in the revision and mounted
+   * instead.
+   */
   readonly isSmall: boolean;
 }
 

@@ -328,8 +328,8 @@ export class Rescheduler {
 }
 
 /**
- * Schedules another check of a lost workload that may not be rescheduled yet. The delays after which
- * lower-ranked nodes step in begin only once it may.
+ * Schedules another check of a lost workload that may not be rescheduled yet. Lower-ranked nodes step in
+ * after a delay, and that delay begins only once rescheduling is allowed.
  */
 function postpone(each: Case, nowMs: number): void {
   each.allowedMs = undefined;

@@ -105,8 +105,8 @@ export class TemporaryUnavailability {
     this.#byId.set(id, service);
     service.ids = [...service.ids, id];
     if (before === undefined) return;
-    // The workload has changed its service, because an update has turned a standalone workload into an
-    // application.
+    // The workload now belongs to another service, because an update has turned a standalone workload into an
+    // application. Remove it from its earlier service.
     before.ids = before.ids.filter((each) => each !== id);
     before.served = before.served.filter(({ state }) => state.id !== id);
     this.#touched.add(before);

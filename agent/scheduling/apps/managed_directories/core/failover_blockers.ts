@@ -81,7 +81,8 @@ export function failoverWarning(
 ): string | undefined {
   const { name, template } = service;
   const needs = needsOfNode(service);
-  // Other rejections, such as a lack of capacity, are temporary, and `check` reports them.
+  // Count only rejections that name something that the service needs from a node. Others, such as a lack of
+  // capacity, are temporary, and `check` reports them.
   const namesNeed = (refusal: string) =>
     needs.some((need) => refusal.includes(subjectOf(need).replace(/^device:/, "")));
   if (refusals.length === 0 || !(template!.homeTie || refusals.every(namesNeed))) return undefined;
