@@ -36,7 +36,10 @@ export class Leaver {
     });
   }
 
-  /** Broadcasts a leave intent for a member. `done` is called after the last transmission of the intent, or at a timeout. */
+  /**
+   * Broadcasts on behalf of a member that it is leaving. `done` is called after the last transmission of that
+   * message, or at a timeout.
+   */
   force(options: { node: string; prune: boolean }, done: () => void): void {
     const intent: LeaveIntent = { ...options, ltime: this.#members.clock.tick() };
     this.#members.leaveIntent(intent, this.#memberlist.nowMs);

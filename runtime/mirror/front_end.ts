@@ -150,7 +150,10 @@ export class FrontEnd {
     await removeFuseFile(sideFile(this.#context.dir));
   }
 
-  /** Returns how the daemon was set up, or undefined until it has finished starting. */
+  /**
+   * Returns the replication mode with which the volume's front-end QEMU daemon was started, or undefined
+   * until it has finished starting.
+   */
   async mode(): Promise<FrontMode | undefined> {
     const text = await readIfExists(`${this.daemon.dir}/mode.json`);
     return text === undefined ? undefined : JSON.parse(text);

@@ -18,7 +18,7 @@ export interface NetworkRecord {
   tap: boolean;
   /** Result of the last successful CNI operation ADD; absent before the first. */
   result?: CniResult;
-  /** Whether all plugins have succeeded. */
+  /** Whether the container's network was set up completely, with all CNI plugins succeeding. */
   complete: boolean;
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;

@@ -76,8 +76,8 @@ export interface RulesetOptions {
   containers: readonly IsolatedContainer[];
   access?: HostAccess;
   /**
-   * The network interfaces for which this machine acts as a router on its owner's wish, so that their packets
-   * may be forwarded to other machines. If absent, only the containers' packets are forwarded.
+   * The interfaces whose packets this machine would route for other machines even without the agent, or
+   * "all". Forwarding stays allowed for them. If absent, there are no such interfaces.
    */
   routed?: Routed;
   /**

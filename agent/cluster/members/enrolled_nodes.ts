@@ -171,7 +171,10 @@ export class EnrolledNodes {
     throw new RuntimeError("not-found", `Cannot find node "${nameOrId.slice(0, 128)}": ${reason}`);
   }
 
-  /** Returns the ids and names of the nodes whose record keys start with `prefix`. */
+  /**
+   * Returns the ids and names of the nodes that have a record below the key prefix `prefix`, such as the
+   * members or the revoked nodes.
+   */
   #named(prefix: string): Joiner[] {
     return this.#options.records.list(prefix).map((record) => ({
       id: record.key.slice(prefix.length),

@@ -96,7 +96,7 @@ export class OwnSubnet {
     return this.#stored;
   }
 
-  /** Stores the claim that the agent will use at its next start. */
+  /** Stores the subnets that the agent will use instead of the current ones after its next start. */
   moveTo(claim: Claim, reason: string): Promise<void> {
     const { further } = this.#stored;
     return this.#store({

@@ -46,7 +46,8 @@ export class RenewalTimes {
   /** Reports whether the renewal window of a certificate should be requested again. */
   isOutdated(certificate: StoredCertificate): boolean {
     const waitMs = (this.#windows.get(certificate)?.askMs ?? 0) - this.#options.nowMs();
-    // A wait beyond the maximum means that the clock was set back.
+    // If the next request is further away than the longest possible delay, the clock was set back, so request
+    // the window now.
     return waitMs <= 0 || waitMs > MAX_ASK_MS;
   }
 

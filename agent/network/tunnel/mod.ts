@@ -236,7 +236,8 @@ export class NodeTunnel implements Feature {
     if (this.#isUpdateDue) return;
     this.#isUpdateDue = true;
     this.#updates.runExclusive(async () => {
-      // Yields, so that the caller can finish applying a batch of records.
+      // Wait briefly before the update, so that the caller can first apply the rest of its batch of cluster
+      // records.
       await Promise.resolve();
       this.#isUpdateDue = this.#havePathsChanged = false;
       this.#updatedMs = performance.now();

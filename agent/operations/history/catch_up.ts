@@ -56,7 +56,7 @@ export class CatchUp {
     this.#running ??= this.#askAll().finally(() => this.#running = undefined);
   }
 
-  /** Resolves when no call is running. */
+  /** Resolves when no request for another node's history is running. */
   async idle(): Promise<void> {
     await this.#running;
   }

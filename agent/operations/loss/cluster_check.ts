@@ -161,8 +161,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Returns all findings, the most severe first. With `triesContainers`, each node also starts a test
-   * container to prove that it can run containers.
+   * Returns all results of the health check, the most severe first. With `triesContainers`, each node also
+   * starts a test container to prove that it can run containers.
    */
   async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Report> {
     const { snapshots } = this.#options;

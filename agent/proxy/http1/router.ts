@@ -36,7 +36,10 @@ export class Http1Router {
    * proxy or another node.
    */
   #fields = "";
-  /** The set of trusted proxies that was in force when `#fields` was interpreted. */
+  /**
+   * The set of trusted proxies that was in force when the forwarding headers in `#fields` were last
+   * interpreted.
+   */
   #readBy?: TrustedProxies;
   #origin: HopField;
   #hopLine = NOTHING;

@@ -189,8 +189,8 @@ export class Closer implements Watched {
   }
 
   /**
-   * Closes the connections whose sockets the scan did not find, which means that the clients have already
-   * disconnected.
+   * Closes the connections whose sockets the scan of this process's file descriptors did not find. Their
+   * clients have already disconnected.
    */
   #giveUp(): void {
     for (const conn of this.#sought.values()) closeQuietly(conn);

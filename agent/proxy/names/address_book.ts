@@ -56,7 +56,10 @@ export class AddressBook {
   /** The virtual IP address that DNS currently returns for each replica slot, by the slot's key. */
   readonly #current = new Map<string, string>();
 
-  /** Assigns addresses to `slots`. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new slots get none. */
+  /**
+   * Assigns a virtual IP address to each of the replicas in `slots`. Once {@linkcode MAX_VIRTUAL_ADDRESSES}
+   * are assigned, further replicas get none.
+   */
   constructor(slots: readonly Slot[], { earlier = [], network = DEFAULT_VIRTUAL_NETWORK }: BookOptions = {}) {
     this.#base = ipv4Number(network.split("/")[0]);
     const owners = new Set(slots.map(({ owner }) => owner));

@@ -84,9 +84,9 @@ export class Predecessors {
   }
 
   /**
-   * Sends route changes to the older proxy processes, for the requests that are still waiting for a service
-   * there. Sends nothing while they still accept new requests, because an older build may not understand a
-   * route's password or allow list.
+   * Sends route changes to the older proxy processes, in which requests may still be waiting for a service.
+   * Sends nothing while those processes still accept new requests, because an older build may not understand
+   * a route's password or allow list.
    */
   follow(changes: RouteChanges): void {
     if (this.#areRetired) void this.call("update", changes, {});

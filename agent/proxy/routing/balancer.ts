@@ -43,7 +43,7 @@ export class Balancer {
     this.#loads.delete(id);
   }
 
-  /** Removes the loads of all workloads that are not in `ids`. */
+  /** Forgets the load balancer's counts of requests and failures for all workloads that are not in `ids`. */
   retain(ids: ReadonlySet<string>): void {
     for (const id of this.#loads.keys()) if (!ids.has(id)) this.#loads.delete(id);
   }

@@ -99,7 +99,8 @@ function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
   const respawns = membership.self.tags[TAG.respawn] !== undefined;
   return manager.list().filter(({ id, spec, record: { request, isStoppedInPlace } }) => {
     const replica = request.replica ?? apps.adopted({ id, name: spec.name });
-    // Shares do not prevent a move, because a move stops the old instance first.
+    // Ignore network shares here. They prevent a failover, but not a move, because a move stops the old
+    // instance first.
     const mounts = request.mounts.filter(({ type }) => type !== "share");
     const failover = decideFailover({ ...request, replica, mounts }, {
       isMirrored: manager.isMirrored({ spec }),

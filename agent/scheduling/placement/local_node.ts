@@ -112,7 +112,7 @@ export interface ReceiveOptions extends CreateOptions {
   companions?: readonly Companion[];
 }
 
-/** A group member that moves together with another workload. */
+/** A workload that must move together with another workload, because they share volumes. */
 export interface Companion {
   id: string;
   imageRef: string;

@@ -129,8 +129,8 @@ export interface Eligibility {
 }
 
 /**
- * Places workloads: collects offers from the most promising nodes, ranks them, and tries the nodes in order of preference until one starts the
- * workload.
+ * Places workloads: asks the most promising nodes for offers to run a workload, ranks the offers, and tries
+ * the nodes in order of preference until one starts the workload.
  */
 export class Placer {
   readonly #options: PlacerOptions;

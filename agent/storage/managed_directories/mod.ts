@@ -188,8 +188,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   async evictShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
-    // Shells and other programs can keep using the files of a replaced volume only if it is a plain
-    // directory. A disk image's file system is shut down when it is unmounted.
+    // Only a replaced volume that is a plain directory needs this, because shells and other programs can keep
+    // using its files. A disk image's file system is shut down when it is unmounted.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
     await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch((error) =>
       this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {

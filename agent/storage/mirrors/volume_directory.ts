@@ -5,9 +5,9 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 
 /**
- * The directory of a mirrored volume on its primary. `data` exists only while it is a mount point, so that nothing mistakes an empty
- * directory for the volume. During a conversion, the files are both in the disk image and in `plain`, and the register says which are
- * current.
+ * The directory of a mirrored volume on its primary. `data` exists only while it is a mount point, so that
+ * nothing mistakes an empty directory for the volume. During a conversion, the files are both in the disk
+ * image and in `plain`, and the volume's replicated state says which are current.
  */
 export class VolumeDirectory {
   readonly data: string;

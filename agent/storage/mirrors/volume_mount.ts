@@ -266,8 +266,8 @@ export class VolumeMount {
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
-      // The unmount of a volume without mirrors is not recorded in the register. Its next mount reuses the
-      // identity of this one, and so needs no majority.
+      // If the volume has no mirrors, do not record the unmount in its replicated state. The next mount then
+      // counts as a continuation of this one, and needs no majority.
       if (isMounted) {
         await (isSoleCopy(this.value)
           ? this.#perform({ kind: "unmount" })
@@ -678,8 +678,8 @@ export class VolumeMount {
       step = procedure.next(result ?? {});
     }
     if (typeof step.value === "string") {
-      // Ask the witnesses even though no mirror is dropped, so that a mirror takes over if this node's own
-      // network is the cause.
+      // The volume lacks copies. Ask the witness nodes who is at fault although no mirror is being dropped.
+      // If this node's own network is the cause, they make a mirror take over.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
       throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
     }

@@ -167,8 +167,8 @@ export class Registers {
   }
 
   /**
-   * Asks the voters for a register's current value, and finishes any transaction that has locked it. Without
-   * a majority, returns the latest value that the responding voters know.
+   * Asks a volume's voters for its current replicated state, and finishes any transaction that has locked it.
+   * Without a majority, returns the latest state that the responding voters know.
    */
   async read(known: Register): Promise<Outcome> {
     const outcome = await this.peek(known);

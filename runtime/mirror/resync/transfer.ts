@@ -100,8 +100,8 @@ interface Options extends PassOptions {
    */
   comparedBytes?: number;
   /**
-   * Called and awaited after each flush, while the transfer continues. `left` has all blocks that the flush
-   * has not covered.
+   * Called and awaited after each flush to disk, while the copying continues. `left` has all blocks that were
+   * not yet copied and flushed.
    */
   afterFlush?(left: Extents): Promise<void>;
 }

@@ -47,7 +47,10 @@ export class PeerKeys {
     return this.#isEnrolled() || (key === undefined ? keys.length === 0 : keys.includes(key));
   }
 
-  /** Reports whether connections that were authenticated with `key` stay valid after the rotation that may be in progress. */
+  /**
+   * Reports whether connections that were authenticated with `key` will stay valid once any key rotation in
+   * progress has finished.
+   */
   isLasting(key: Uint8Array | undefined): boolean {
     return this.#isEnrolled() || key === this.current()[0];
   }

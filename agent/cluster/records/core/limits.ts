@@ -15,7 +15,10 @@ export const MERGE_FACTOR = 2;
  * this, the oldest are deleted.
  */
 export const MAX_HISTORY = 256;
-/** Maximum size of the history of lost revisions, in bytes. The oldest revisions are evicted. */
+/**
+ * Maximum total size of the old record versions that are kept after they have lost a conflict or were
+ * dropped, in bytes. Beyond this, the oldest are deleted.
+ */
 export const MAX_HISTORY_BYTES = 8_388_608;
 /**
  * Maximum number of writers in a record's version vector, which is used to detect concurrent writes. If there

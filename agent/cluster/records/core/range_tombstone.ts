@@ -36,8 +36,8 @@ export class RangeTombstone {
   private constructor(
     readonly kind: string,
     /**
-     * For each writer, the highest Lamport counter among the summarized tombstones and the revisions that
-     * those tombstones deleted.
+     * For each node that wrote records, the highest Lamport counter among the tombstones that this range
+     * tombstone replaces, and among the record versions that they deleted.
      */
     private readonly horizon: ReadonlyMap<string, number>,
     /** Bloom filter of the tombstones' keys. */

@@ -276,7 +276,10 @@ const CONFIRM_MS = 250;
 interface LosingInstance {
   winner: string;
   generation: bigint;
-  /** Time since which the higher-ranked instance has been running or completed; undefined while it is neither. */
+  /**
+   * Time since which the other node's higher-ranked instance of the workload has been running or completed.
+   * Undefined while it is neither.
+   */
   runningMs: number | undefined;
   endedMs: number | undefined;
   /**

@@ -475,7 +475,8 @@ export class Interner {
 function keep<T>(known: Map<string, T>, key: string, make: () => T): T {
   let value = known.get(key);
   if (value !== undefined) return value;
-  // Clears a full table. Objects in use remain valid, but later values are not deduplicated with them.
+  // Clear the table of shared objects when it is full. Objects in use remain valid, but later values are no
+  // longer deduplicated with them.
   if (known.size >= MAX_SHARED) known.clear();
   known.set(key, value = make());
   return value;

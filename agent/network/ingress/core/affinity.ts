@@ -13,7 +13,10 @@ const WEIGHTS = { webPort: 2 ** 19, homeNodeWithOwnPort: 2 ** 18, port: 2, home:
 export interface ServiceView {
   /** The published ports of the whole cluster. */
   ports: readonly ServedPort[];
-  /** Whether this node is the home node of any application. */
+  /**
+   * Whether this node is the home node of any application, that is, the node on which the application
+   * normally runs.
+   */
   isHome: boolean;
   /**
    * Reports whether a workload on this node publishes the port and is currently starting or waiting to be

@@ -158,7 +158,8 @@ export class AppMemory {
   }
 
   /**
-   * Returns whether a step was due in the previous evaluation, but was postponed by the concurrency limit.
+   * Returns whether a rollout step was due in the previous reconciliation of the application, but was
+   * postponed by the limit on concurrent steps.
    */
   isPostponed(step: string): boolean {
     return this.#postponed.before.has(step);

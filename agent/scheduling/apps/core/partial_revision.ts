@@ -263,7 +263,8 @@ function keptRelease(
     outdated[oldId] = old.outdated[oldId] ?? old.service!;
     return oldId;
   });
-  // Drop the replicas that the update added but that are not running.
+  // Drop the extra replicas that the failed update has added to the service, unless they are running and are
+  // kept.
   const count = Math.max(old.replicaIds.length, replicaIds.findLastIndex(isKept) + 1);
   if (!isGlobal && replicaIds.splice(count).length > 0) service.replicas = count;
   return { ...release, service, replicaIds, outdated, hostnames: { ...old.hostnames, ...release.hostnames } };

@@ -122,8 +122,8 @@ export class StartPlan {
     const declared = declaredBy(ownSlot);
     const primary = absentPrimary([...requestedVolumes(template), ...declared]);
     if (primary === undefined) return this.start(replica);
-    // Poll, because a node that comes back without replicas does not trigger an evaluation of the
-    // application.
+    // Check again later whether the volumes' node is back. If it comes back without replicas, no event
+    // triggers a reconciliation of the application.
     memory.wakeAt(nowMs + SWEEP_MS);
     const { members: group } = groupWith(
       requestedVolumes(template),
@@ -450,8 +450,8 @@ export function followsDirectories({ slot, release }: DesiredReplica, earlier: V
   const template = release.service!.template!;
   const stays = [template, earlier].every((each) => pinnedDirectories(each).length > 0) &&
     namedNode(template) === undefined;
-  // Only the first replica is tied to its predecessor's node, and the others follow it. With `onePerNode`,
-  // each replica stays on its own node.
+  // Only the first replica must start on the node of the replica that it replaces. The other replicas are
+  // placed on the same node as the first. With `onePerNode`, each replica stays on its own node.
   return stays && (slot === 1 || (template.onePerNode && earlier.onePerNode));
 }
 

@@ -44,8 +44,8 @@ export interface ScrubberOptions extends Pick<CheckedRepository, "restic"> {
 /** What this node remembers in memory about checking one backup repository for damage. */
 interface Memory {
   /**
-   * Time of the last verification of file contents that was followed by a completed check for missing files,
-   * in milliseconds since the epoch.
+   * Time of the latest verification of the repository's file contents after which the check for missing files
+   * has also completed, in milliseconds since the epoch.
    */
   checkedReadingMs?: bigint;
   /**

@@ -24,7 +24,10 @@ export type VoterState = "live" | "away" | "absent" | "gone";
 
 /** What the primary of a volume knows about possible voters. */
 export interface Electorate {
-  /** The live voters in order of preference, starting with the primary's own. */
+  /**
+   * The live nodes that could vote on a volume's state, in order of preference, starting with the volume's
+   * primary.
+   */
   live: readonly Voter[];
   stateOf(voter: Voter): VoterState;
 }

@@ -26,8 +26,8 @@ export async function takeFirstBackup(
     const exists = moments.some((restorePoint) =>
       !restorePoint.isLost && volumes.every((name) => restorePoint.volumes.includes(name))
     );
-    // Skip the backup if a node is unreachable. That node may hold the backups, and deploying must still work
-    // while it is down.
+    // Make a first backup unless one exists. Skip it if a node is unreachable, because that node may have a
+    // backup, and deploying must still work while it is down.
     if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
   } catch (error) {
     const { message } = apiError(`Cannot back up "${application}"`, api, error);

@@ -63,7 +63,7 @@ const DRAINED_MESSAGES = 16;
  * its observations of other nodes, or its workloads' signed usage reports (proofs).
  */
 export interface QuietPace {
-  /** Minimum interval between two such versions, in milliseconds. */
+  /** Minimum interval between two publications of such low-priority changes, in milliseconds. */
   intervalMs: number;
   /** Maximum number of new proofs (signed reports of a workload's resource use) per state version. */
   proofs: number;

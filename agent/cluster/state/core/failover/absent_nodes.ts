@@ -41,7 +41,10 @@ export interface AbsentNode extends StoredNode {
 export class AbsentNodes {
   readonly #context: Context;
   readonly #nodes = new Map<string, AbsentNode>();
-  /** For each workload that is presumed to be running, the id of its node; see {@linkcode presume}. */
+  /**
+   * For each workload that is presumed to be running on a node whose state is unknown, the id of that node;
+   * see {@linkcode presume}.
+   */
   readonly #presumed = new Map<string, string>();
 
   constructor(context: Context) {
