@@ -64,8 +64,8 @@ export type FailoverBlocker =
   /** The workload belongs to no application, and the agents run without `--respawn-on-node-failure`. */
   | { reason: "respawn-off" }
   /**
-   * The node's agent was stopped on purpose, and the workload has no mirror that would keep it from running
-   * twice or losing writes.
+   * The node's agent was stopped on purpose, so the workload may still be running there. Without a mirrored
+   * volume, nothing would keep a replacement from running at the same time, or from losing writes.
    */
   | { reason: "agent-stopped" };
 

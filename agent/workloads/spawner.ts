@@ -60,7 +60,7 @@ export interface WorkloadStart {
   needsOthers?: boolean;
   /**
    * In a move, how long the new instance must run to count as healthy; see {@linkcode Workload.probationMs}.
-   * Ignored with `takenFrom`, because the old instance has then already stopped.
+   * Ignored if `takenFrom` is set, because the old instance has then already stopped.
    */
   minUptimeMs?: number;
 }

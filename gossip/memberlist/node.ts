@@ -60,7 +60,7 @@ export class Node implements Subject {
     return this.state === NodeState.dead || this.state === NodeState.left;
   }
 
-  /** Sets the state and the time of the change. */
+  /** Sets the node's state, and records the time of the change. */
   change(state: NodeState, nowMs: number): void {
     this.state = state;
     this.stateChangeMs = Math.floor(nowMs);
@@ -103,7 +103,7 @@ export class Suspicion {
       from: string;
       nowMs: number;
       timers: TimerHeap;
-      /** Factor for Lifeguard's suspicion timeout, at most 1. */
+      /** Factor by which the suspicion timeout of the Lifeguard algorithm is shortened, at most 1. */
       share: number;
       /** Factor for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
       confirmedShare: number;

@@ -107,7 +107,7 @@ export class Broadcasts {
     this.#queue(this.#queries, message, this.#sendToAll(message, origin));
   }
 
-  /** Queues an event, unless a newer one with the same subject is known. */
+  /** Queues a user event for gossip, unless a newer event about the same subject is known. */
   userEvent(message: Uint8Array, { ltime, name, payload = NO_BYTES }: UserEventMessage, isOwn = false): void {
     const subject = this.#subjects.take({ ltime, name, payload });
     if (subject === false) return;

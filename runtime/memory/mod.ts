@@ -51,8 +51,8 @@ const PLENTY_BYTES = 1024 * MIB;
 const STEP_BYTES = 4 * MIB;
 const INTERVAL_MS = 2_000;
 /**
- * Containers count as thrashing if they have less than this left for cached files, and keep reading their
- * code from disk. Lowering the limit always leaves more than this.
+ * Containers count as thrashing if less than this many bytes are left for their cached files, and they keep
+ * reading their code from disk. When the agent lowers their memory limit, it always leaves more than this.
  */
 const MIN_CACHE_BYTES = MARGIN_BYTES / 2;
 /**

@@ -83,8 +83,8 @@ export class MirrorExport implements Mirror {
       try {
         const recent = await this.#end({ wantsRecent: !isContinued });
         const isOneTrip = await this.#image.setFastPath(wantsOneTrip);
-        // Sync the disk image here, to make the previous daemon's writes durable. The new QEMU process would
-        // not do it, because it ignores a flush until it has written something itself.
+        // Sync the disk image here, so that the writes of the previous QEMU process are durable. The new QEMU
+        // process would not sync them, because it ignores a flush until it has written something itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
         if (isReadOnly) this.recent = recent;

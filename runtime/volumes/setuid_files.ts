@@ -15,8 +15,8 @@ import type { ForeignFile } from "../files/foreign_trees.ts";
 export const FILTER_LABEL = "hypercore.setuid-filter";
 
 /**
- * Error for a container that is forbidden to create setuid files, but would join the network, and so the user
- * namespace, of a container that is not.
+ * Error for a container that must not create setuid files, but would join the network of a container that
+ * may. The two would then also share a user namespace.
  */
 export class UnfilteredNetworkError extends RuntimeError {
   constructor(ownerId: string) {

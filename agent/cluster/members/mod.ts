@@ -369,7 +369,7 @@ export class Members implements AsyncDisposable {
     await markAsClone(dataDir).finally(endWorkloads);
   }
 
-  /** Fetches missed changes of keys and members. */
+  /** Fetches from the given nodes the changes to the cluster's keys and members that this node has missed. */
   async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<CaughtUp> {
     const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);

@@ -51,7 +51,10 @@ export class CertificateOrder {
   /** URLs of the challenges whose validation was requested. */
   readonly #validated = new Set<string>();
   #account!: Account;
-  /** Whether the current record of the order is replicated to the other members. */
+  /**
+   * Whether the stored state of this certificate order has been replicated to the other members since it last
+   * changed.
+   */
   #isReplicated = false;
 
   constructor(name: string, options: CertificateOrderOptions) {

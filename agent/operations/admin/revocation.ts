@@ -128,10 +128,9 @@ export class Revocation {
         isTrusted: (record) => retirement !== undefined || record === token,
         log,
       });
-      // The membership records that the revoked node had signed were just re-signed by this node. Send them
-      // to all members before the revocation takes effect. Members drop the records that a revoked node
-      // signed, so without replacements they would briefly ignore the affected members and withdraw the
-      // routes to them.
+      // This node has just re-signed the membership records that the revoked node had signed. Send them to
+      // all members before the revocation takes effect. Members then drop the old records, and without the
+      // new ones they would briefly stop routing to the nodes that those records describe.
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);

@@ -168,9 +168,9 @@ export class Recorder implements Disposable {
       return;
     }
     this.#look(nowMs);
-    // Ask other nodes about an outage that this node may have recorded wrongly, but only one tick after it
-    // ended. Their histories can disprove the outage only once its end is in the past by their own clocks
-    // too.
+    // This node may have recorded an outage wrongly, so compare with the histories of other nodes. Wait until
+    // one tick after the outage ended, because they can disprove it only once its end is in the past by their
+    // clocks too.
     if (nowMs - (this.#doubtfulEndMs ?? nowMs) >= TICK_MS) {
       this.#doubtfulEndMs = undefined;
       askOthers();

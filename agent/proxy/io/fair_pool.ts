@@ -185,7 +185,10 @@ class UsageIndex {
     }
   }
 
-  /** Returns the slot to evict for a newcomer, or undefined if an eviction would not make the pool fairer. */
+  /**
+   * Returns the connection to close so that `newcomer` gets its slot in the pool. Returns undefined if that
+   * would not share the pool more fairly.
+   */
   victim(newcomer: PoolUser): PoolSlot | undefined {
     const largest = this.#largest();
     if (largest === undefined) return undefined;

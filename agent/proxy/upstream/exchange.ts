@@ -112,8 +112,8 @@ export class Exchange {
   /** Timer after which the client's half-close is forwarded; absent before a half-close. */
   #endTimer?: ReturnType<typeof setTimeout>;
   /**
-   * Whether the grace period for the client's half-close has expired, so that the half-close is forwarded as
-   * soon as the request is sent.
+   * Whether the delay after the client's half-close (TCP FIN) has expired. The half-close is then forwarded
+   * to the workload as soon as the request is sent.
    */
   #isEndDue = false;
 

@@ -633,8 +633,8 @@ export class AppStore
   }
 
   /**
-   * Returns the host names that the replica slots of an application have inherited. They are kept after the
-   * application is removed.
+   * Returns the host names that an application's replicas have inherited, for example from Docker. They are
+   * kept after the application is removed.
    */
   hostnames(name: string): InheritedNames {
     const value = this.#records.get(`${HOSTNAMES}${name}`)?.value;

@@ -154,9 +154,9 @@ export class Mover {
   }
 
   /**
-   * Stops the old instance once the new one is healthy and all nodes route to it. If the new instance fails,
-   * or the move is canceled before it is healthy, stops the new instance, keeps the old one, and throws the
-   * reason.
+   * Finishes a move: stops the workload's old instance once the new one is healthy and all nodes route to it.
+   * If the new instance fails, or the move is canceled before it is healthy, stops the new instance, keeps
+   * the old one, and throws the reason.
    */
   async *#replace(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
     const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewInstance } = options;

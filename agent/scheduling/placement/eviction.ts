@@ -41,7 +41,10 @@ export interface EvictionsOptions {
 export interface Eviction extends StopOptions {
   id: string;
   generation: bigint;
-  /** Id of the node whose instance must keep running. Empty if no instance has to remain. */
+  /**
+   * Id of the node on which another instance of the workload must keep running. Empty if no instance has to
+   * remain.
+   */
   remainingNodeId: string;
 }
 

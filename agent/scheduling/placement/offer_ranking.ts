@@ -503,8 +503,8 @@ export class OfferRanking {
     const mostSame = Math.max(1, ...loads.map(({ sameImage }) => sameImage));
     const mostFreeBytes = Math.max(1, ...loads.map(({ freeBytes }) => freeBytes));
     // Find the lowest number of workloads on any node. Leave out nodes that run the upstream Go
-    // implementation: their offers report no free memory, so they rank low anyway, and their low counts must
-    // not penalize the other nodes.
+    // implementation, which report no free memory. They are unlikely to be chosen, so their low workload
+    // counts must not lower the scores of the other nodes.
     const fewest = Math.min(
       ...loads.filter(({ freeBytes }) => freeBytes > 0).map(({ workloads }) => workloads),
     );

@@ -38,7 +38,10 @@ export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
  */
 const CROWDED_PER_SLACK = 3;
 
-/** Codes of errors with which a registry rejects a pull. Nodes that already have the image are still tried. */
+/**
+ * Codes of the errors with which a registry rejects an image pull. After such an error, the placement still
+ * tries the nodes that already have the image.
+ */
 export const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
 
 interface RoundContext {

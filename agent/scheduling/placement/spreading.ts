@@ -107,7 +107,10 @@ export class Spreading {
     );
     const own: Placing = { chosen: chosen.promise, kind, shared: leader?.shared ?? new SharedOffers() };
     this.#placing.set(id, own);
-    /** A lower bound on each node's number of sibling replicas, learned from its rejections. */
+    /**
+     * For each node that has rejected this replica, the number of replicas of the same service that the node
+     * is thus known to have at least.
+     */
     const least = new Map<string, number>();
     const counts = () => {
       const counted = this.#count(application, ids);

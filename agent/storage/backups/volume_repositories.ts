@@ -112,7 +112,8 @@ export class VolumeRepositories {
       await backupRecords.createKey(volumeId);
     }
     const key = backupRecords.key(volumeId)!;
-    // Forget revoked nodes now. They never come back, so they get no grace period as unreachable nodes do.
+    // Forget the backup repositories on revoked nodes now. Unlike an unreachable node, a revoked node never
+    // comes back, so there is no reason to wait.
     for (const place of backupRecords.places(volumeId)) {
       if (enrolled.isDenied(place.nodeId)) await backupRecords.removePlace(place);
     }
@@ -241,7 +242,8 @@ export class VolumeRepositories {
    */
   async prune(open: OpenRepository, signal: AbortSignal): Promise<void> {
     const { repository, places: [{ nodeId }] } = open;
-    // Fetch the catalog again, because `open.catalog` is empty if the node had not sent it.
+    // Fetch the repository's list of backups (its catalog) again, because `open.catalog` is empty if the
+    // repository's node had not sent it.
     const catalog = await this.#options.repositoryNodes.change(nodeId, { repository }, { signal });
     await this.#prune(open, catalog, signal);
   }

@@ -41,7 +41,10 @@ export interface CopyFilesOptions {
  * between primary and mirror.
  */
 export class CopyFiles {
-  /** Lock per copy id. It makes a caller's authorization and its access to the copy atomic. */
+  /**
+   * Lock per id of a volume copy. It is held while a caller is authorized and then accesses the copy, so that
+   * nothing changes in between.
+   */
   readonly lock = new KeyedLock();
   /** Whether the machine is shutting down, so that no copy may be exported over NBD to a primary any more. */
   isShutDown = false;

@@ -17,7 +17,7 @@ export class HeldVolumes implements AsyncDisposable {
    * unmounted.
    */
   readonly #volumes = new Map<string, HeldVolume>();
-  /** The remaining work of volumes whose supervision has ended. */
+  /** Operations that are still finishing for volumes that this node no longer supervises. */
   readonly #ending = new Set<Promise<void>>();
   /** The timer that drives all volumes. It is started with the first volume. */
   #ticks: Disposable | undefined;

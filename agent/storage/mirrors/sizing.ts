@@ -44,8 +44,8 @@ export class Sizing {
     // Do not grow a disk image that has no mirrors and that no workload uses, such as the old data that a
     // restore has set aside.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
-    // Grow only while all copies are in sync. A missing copy's disk may be full, and growing would invalidate
-    // its dirty bitmap.
+    // Grow the volume only while all its copies are in sync. A copy that is out of sync may be on a full
+    // disk. Growing would also invalidate the bitmap of the blocks that this copy has missed.
     const mirrors = mirrorsInSync(value);
     const state = await mount.copy.primary.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);

@@ -185,7 +185,7 @@ export class RegistryLink {
     this.#dueMs = nowMs + HEALTH_MS;
   }
 
-  /** Handles a failed request. */
+  /** Records that a request to the beacon registry has failed, and schedules a retry with backoff. */
   failed(reason: string, nowMs: number): void {
     this.#state = { kind: "disconnected", reason };
     const pauseMs = backoffMs(this.#failures, REGISTRY_BACKOFF);

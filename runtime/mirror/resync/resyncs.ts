@@ -198,7 +198,8 @@ export class Resyncs {
       await this.#copy(peer, { ...options, relay, pending, comparedBytes, signal: relay.signal });
       learner.hasResynced = true;
     } catch (error) {
-      // If the relay has exited, report that as the cause. Any later error is only a consequence.
+      // If the relay process has exited, report its exit as the cause, because `error` is then only a
+      // consequence.
       if (!(error instanceof PeerError)) await relay.requireAlive().catch((cause) => relay.end(cause));
       await relay.end(error);
       throw relay.signal.reason;

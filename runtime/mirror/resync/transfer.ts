@@ -151,8 +151,8 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
 }
 
 /**
- * Copies the extents slice by slice. After each slice, yields the bytes of data copied and the remaining
- * extents. Holes are copied first, because they free space.
+ * Copies ranges of a disk image (extents) in slices of limited size. After each slice, yields the bytes of
+ * data copied and the remaining extents. Holes are copied first, because they free space.
  */
 async function* copySlices(
   channel: Channel,

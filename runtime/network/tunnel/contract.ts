@@ -97,7 +97,7 @@ export interface Link {
 export interface TunnelDriver {
   /** Returns the MTU of the tunnel interface on a network with the MTU `underlay`, in bytes. */
   mtu(underlay: number, plan: TunnelPlan): number;
-  /** Returns whether an existing interface can be reused for the plan. */
+  /** Returns whether an existing network interface can be reused for the tunnel that `plan` describes. */
   canAdopt(link: Link, plan: TunnelPlan): Promise<boolean>;
   create(plan: TunnelPlan): Promise<void>;
   /** Changes the settings and peers that differ from the plan. Returns whether anything was changed. */

@@ -83,8 +83,8 @@ export class SyncPlan {
   }
 
   /**
-   * Schedules a transfer from each member whose records differ, even if this node has already fetched from
-   * that member.
+   * Schedules a fetch of records from each member whose records differ from this node's, even if this node
+   * has already fetched from that member.
    */
   repeat(nowMs: number): void {
     this.#former.clear();

@@ -60,7 +60,10 @@ export class Rendezvous {
   }
 }
 
-/** Returns the weight of a node for a key, a 53-bit pseudorandom number. The node with the highest weight has rank 0. */
+/**
+ * Returns a node's weight for a key in rendezvous hashing, a 53-bit pseudorandom number. The node with the
+ * highest weight ranks first.
+ */
 function weight(key: readonly [number, number], node: readonly [number, number]): number {
   const high = mix(key[0] ^ rotate(node[0], 7) ^ Math.imul(node[1], 0x9e3779b1));
   const low = mix(key[1] ^ rotate(node[1], 19) ^ high);

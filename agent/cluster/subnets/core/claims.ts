@@ -235,7 +235,10 @@ export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)
   };
 }
 
-/** Returns, for each claim that loses a conflict, the id of a node that wins. */
+/**
+ * Finds the nodes' subnet claims that overlap. Returns, for each claim that loses such a conflict, the id of
+ * a node that wins.
+ */
 function findRivals(sorted: readonly Entry[]): Map<SubnetClaim, string> {
   const rivals = new Map<SubnetClaim, string>();
   // Keep a stack of the subnets that enclose the current one. This finds all conflicts, because two subnets

@@ -67,9 +67,9 @@ export const UNUSED_PROBES = 3;
  */
 export const CONFIRMING_PROBES = 2;
 /**
- * A node whose link drops large packets takes a floating address after `SMALL_FRAMES_PROBES` unanswered
- * probes, plus `PROBES_PER_RANK` for each node with a lower id. This way healthy nodes go first, and impaired
- * nodes try one at a time.
+ * A node whose link drops large packets waits longer before it takes a floating address:
+ * `SMALL_FRAMES_PROBES` unanswered probes, plus `PROBES_PER_RANK` for each node with a lower id. Healthy
+ * nodes thus take the address first, and impaired nodes try one at a time.
  */
 export const SMALL_FRAMES_PROBES = 20, PROBES_PER_RANK = 4;
 

@@ -21,8 +21,8 @@ export class Preemption {
   /** Id of the node that owned the ingress at the last tick. */
   #holderId: string | undefined;
   /**
-   * Ticks until this node takes the ingress from the working owner. Ticks are counted instead of time, so
-   * that a period in which the agent was stalled and observed nothing does not count.
+   * Ticks until this node takes the ingress over from its current owner, although that node still works.
+   * Ticks are counted instead of time, so that a period in which this agent was stalled does not count.
    */
   #ticksLeft = PREEMPTION_TICKS;
 

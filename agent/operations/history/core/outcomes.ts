@@ -31,9 +31,9 @@ export function endOf(
     const nodes = [...new Set(moved.map(({ node }) => node))].sort().join(" and ");
     return result(`moved-${mirrored ? "mirror" : hasData ? "backup" : "none"}`, nodes);
   }
-  // Check whether the containers that are running now are the same as before the incident, by their start
-  // times. The earlier start time is unknown if this node never received the state of the replica's node. In
-  // that case, compare with the start of the incident.
+  // Compare start times to check whether the replicas still run in the same containers as before the
+  // incident. A replica's earlier start time is unknown if this node never received its node's state. In that
+  // case, check whether the replica started before the incident.
   const isSame = instances.every(({ id, state }) =>
     incident.replicas[id]
       ? Number(state.startedAtMs) === incident.replicas[id]

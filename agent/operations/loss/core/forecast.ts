@@ -321,7 +321,10 @@ export class Forecast {
     return { reason: `volume ${name} has no backup on another node`, remedy };
   }
 
-  /** Returns why the remaining nodes would not try to start a workload; undefined if they would. */
+  /**
+   * Returns why, after the loss of the node `nodeId`, the remaining nodes would not try to restart a
+   * workload; undefined if they would.
+   */
   #clusterBlocker(workload: WorkloadInfo, nodeId: string): Blocker | undefined {
     const { alive, known } = this.#snapshot.headcount;
     const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;

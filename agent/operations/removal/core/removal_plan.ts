@@ -70,7 +70,10 @@ export interface NodeContents {
 export interface RemovalPlan {
   changes: string[];
   obstacles: string[];
-  /** The volumes that do not move along with an active workload, each with its new node. */
+  /**
+   * The volumes that must be moved separately, because no active workload takes them along. Each entry has
+   * the node that will get them.
+   */
   transfers: { names: string[]; to: NodeInfo }[];
 }
 

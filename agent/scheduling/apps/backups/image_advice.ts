@@ -56,8 +56,8 @@ export function stoppedAdvice(
 }
 
 /**
- * Returns the advice after restoring an application that is down. `differing` lists the images that the
- * application had when it was removed and that the restore point does not record.
+ * Returns the advice to print after restoring an application that is down. `differing` lists the
+ * application's last images that differ from the images recorded in the restore point.
  */
 export function downAdvice(application: string, { recorded, differing }: ImageDifference): string[] {
   const earlier = recorded.filter(({ service }) => differing.some((each) => each.service === service));

@@ -175,8 +175,8 @@ export class RestorePoints {
         readContexts: () => Promise.resolve(contexts),
       };
     });
-    // Unreachable backups of a volume that the services no longer use must not block the restore of the other
-    // volumes.
+    // Consider only the volumes that the services still use. Unreachable backups of any other volume must not
+    // block the restore.
     const needed = histories.filter(({ name }) =>
       requiredIds.length === 0 || histories.some((each) => each.name === name && each.state === "used")
     );

@@ -124,7 +124,7 @@ export class AppsCore {
     return hasFreedCapacity;
   }
 
-  /** Returns the steps that are due. */
+  /** Evaluates the applications that are due, and returns the actions to perform for them. */
   tick(nowMs: number): AppEffect[] {
     this.#waitMs = this.#view.isCurrent ? 0 : nowMs + RETRY_MS;
     if (this.#waitMs > 0) return [];

@@ -197,8 +197,8 @@ function isOtherServiceStarting(situation: Situation, service: string): boolean 
     const workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
-      // A service without a passing health check can count as ready before it accepts connections, so it may
-      // still be starting although it looks ready.
+      // This replica counts as ready without having passed a health check, so it may still be starting and
+      // not accept connections yet.
       return mayCreateData(situation, replica) ||
         (!rollout.servingIds.includes(id) && !memory.isUpFor(instance!, MIN_UPTIME_MS, nowMs));
     }

@@ -146,8 +146,9 @@ export class ProjectGuard {
   }
 
   /**
-   * Returns the application's record of host directories after a rollback. Throws `precondition` if a service
-   * would no longer mount its data in the project directory on the home node.
+   * Returns the application's record of its host directories as it will be after a rollback. Throws
+   * `precondition` if a service that now keeps its files in the project directory would mount them from
+   * elsewhere after the rollback.
    */
   afterRollback(services: readonly Service[], { folders, client, action }: Asking): AppFolders {
     for (const { service, mount } of projectMounts(folders)) {

@@ -33,8 +33,8 @@ export function updatedImages(
 }
 
 /**
- * Returns the entries with `present` set to each service's current image, which can have changed through a
- * failed update or a rollback.
+ * Returns the records of image updates with `present` set to each service's current image. That image can
+ * have changed through a failed update or a rollback.
  */
 export function withPresentImages(
   known: readonly UpdatedImage[],

@@ -27,7 +27,9 @@ export const SHUTDOWN_WINDOW_MS = 3_600_000;
  */
 export interface GroupObservation {
   isHome: boolean;
-  /** Whether an operator has moved the group off its home node. */
+  /**
+   * Whether an operator has moved these replicas and volumes away from the node on which they normally run.
+   */
   isMovedAway: boolean;
   isCordoned: boolean;
   /** Whether the group left because of a planned shutdown of the home node. */

@@ -61,9 +61,9 @@ export function firstValue(
 }
 
 /**
- * Returns the restore history after a volume is rolled back to its data from `atMs`. `untilMs` must be at
- * least the time of the volume's newest backup. In the result, a backup counts as rolled back unless the
- * history proves that it is an ancestor of the restored data.
+ * Returns a volume's restore history after the volume is rolled back to its data from `atMs`. `untilMs` must
+ * be at least the time of the volume's newest backup. In the result, a backup counts as rolled back unless
+ * the restored data is known to descend from that backup.
  */
 export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
   const { replacedAfterMs, replacedUntilMs, keptSpans } = before;

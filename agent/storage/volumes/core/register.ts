@@ -215,7 +215,7 @@ export interface FailedStart {
 export interface Lineage {
   /** The volume's epoch at which this history of its mounts begins. Nothing is known about earlier mounts. */
   sinceEpoch: number;
-  /** Id of the latest mount. Empty after a clean unmount. */
+  /** Id of the volume's latest mount. Empty after a clean unmount. */
   mountId: string;
   /**
    * For each past mount, the last version stamp (epoch and write counter) whose writes are part of the

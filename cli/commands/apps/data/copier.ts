@@ -31,8 +31,8 @@ export interface Transfer extends CopiedDirectory {
 }
 
 /**
- * Chooses the target node of each volume. `volumeNodes` holds the nodes that the agent has planned, by volume
- * name and by slot id.
+ * Chooses the node to which each directory is copied as a volume. `volumeNodes` holds the nodes that the
+ * agent has planned, keyed by volume name or, for a replica's own volume, by the id of the replica's slot.
  */
 export async function planTransfers(
   directories: readonly CopiedDirectory[],

@@ -26,7 +26,9 @@ export interface MigrationRecovery {
   complete(journal: Pick<Journal, "changes" | "save">, undoing: Undoing): Promise<boolean>;
 }
 
-/** What is needed to resolve a journal. */
+/**
+ * What is needed to undo or complete the changes that an interrupted command has left in its undo journal.
+ */
 export interface Recovering {
   /**
    * Loads the code that recovers an interrupted migration from or to Docker. Called only if the undo journal

@@ -65,8 +65,8 @@ export async function requireLivePaths(
     volume
   );
   const bare = managed.find(({ volume }) => !mounted.includes(volume));
-  // An unmounted managed directory is an error only on the application's home node. A directory outside the
-  // project may be mounted on another node.
+  // If the application has a home node, which has the project directory, an unmounted managed directory is an
+  // error only there. On another node, that directory is expected to be unmounted.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(
     `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +

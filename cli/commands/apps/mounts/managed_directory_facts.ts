@@ -116,9 +116,9 @@ export async function usedPaths({ known, api, action }: Deployment): Promise<Use
 }
 
 /**
- * Returns the name of a service that needs devices or privileges and mounts a path in `directory`, if a service
- * without such needs mounts a path there too. As one volume, the directory would let neither service fail over
- * until another node meets those needs.
+ * Returns the name of a service that mounts a path in `directory` and needs devices or privileges, but only
+ * if an ordinary service mounts a path there too. If the directory became one volume, both services could
+ * fail over only to a node that offers those devices or privileges.
  */
 function needyNeighbor(directory: string, { project, known }: Deployment): string | undefined {
   const users = bindsOf(project.application.services).filter(({ path }) =>

@@ -68,8 +68,9 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
 }
 
 /**
- * Copies the data while it is in use, stops the services that write to it, and copies what has changed
- * meanwhile. Adds the locks on the volumes to `copyLocks`, because the rollout still needs them.
+ * Copies host directories into volumes while they are in use, then stops the services that write to them, and
+ * copies what has changed meanwhile. Adds the locks on the volumes to `copyLocks`, because the rollout still
+ * needs them.
  */
 async function seedVolumes(
   all: readonly Checked[],

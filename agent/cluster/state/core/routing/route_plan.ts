@@ -94,7 +94,10 @@ interface PlannedPort {
   isAwaited: boolean;
 }
 
-/** The plan for a workload: routes while it is running, outages while it is not, and published ports in both cases. */
+/**
+ * The routing of one workload: its routes while it is running, its outages while it is not, and its published
+ * ports in both cases.
+ */
 interface Plan {
   routes: readonly PlannedRoute[];
   outages: readonly PlannedOutage[];

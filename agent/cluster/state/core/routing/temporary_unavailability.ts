@@ -84,8 +84,8 @@ export class TemporaryUnavailability {
   }
 
   /**
-   * While a workload's service is temporarily unavailable, returns the instance of the workload that last
-   * served. This preserves the workload's names and ports even if no node has it.
+   * While a workload's service is temporarily unavailable, returns the workload's instance that last served
+   * requests. This keeps the workload's names and ports routed even while no node has an instance.
    */
   lastServed(id: string): Instance | undefined {
     const service = this.#byId.get(id);
