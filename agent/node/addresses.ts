@@ -156,7 +156,7 @@ export class NodeAddresses implements AsyncDisposable {
     await this.#store();
   }
 
-  /** Watches for address changes until the result is disposed. */
+  /** Watches this machine's IP addresses for changes until the result is disposed. */
   follow(cluster: AddressedCluster): Disposable {
     this.#cluster = cluster;
     const check = () => {

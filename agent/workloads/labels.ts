@@ -80,7 +80,10 @@ export interface WorkloadRecord {
   groupVolumes?: readonly string[];
 }
 
-/** Pins a request to the digest of the container's image, so that all later starts use the same version even if the tag changes. */
+/**
+ * Pins a spawn request to the digest of the container's image, so that all later starts use the same version
+ * even if the tag changes.
+ */
 export function pinImage(
   request: VmSpawnRequest,
   { imageDigest }: Pick<ContainerInfo, "imageDigest">,

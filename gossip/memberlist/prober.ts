@@ -268,7 +268,10 @@ export class Prober {
     return true;
   }
 
-  /** Pings a node at two addresses in parallel. Retries until one of them responds, for at most `rounds` rounds. */
+  /**
+   * Pings a node at both its known address and the address that it now claims. Retries until one of them
+   * responds, for at most `rounds` rounds.
+   */
   #checkPlaces(
     node: string,
     places: { known: Endpoint | undefined; claimed: Endpoint },

@@ -387,7 +387,7 @@ export class LogTimes {
     this.#state = { count: (this.#state?.count ?? 0) + 1, last: mark };
   }
 
-  /** Returns all marks, sorted by offset. */
+  /** Returns all time marks of the log, sorted by their offset in the log. */
   async read(): Promise<LogMark[]> {
     return (await this.#load()).marks;
   }

@@ -379,7 +379,10 @@ export interface FileCopy extends Disposable {
   finish(signal: AbortSignal): Promise<void>;
 }
 
-/** The state of a primary's copy, as found by probing it. Peers are given by their ids. */
+/**
+ * The state of a volume's copy on its primary node, as found by probing the copy. Mirrors are given by their
+ * ids.
+ */
 export type PrimaryState =
   | { kind: "unmounted" }
   /**

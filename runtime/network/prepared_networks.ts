@@ -88,7 +88,10 @@ export class PreparedNetworks implements AsyncDisposable {
     await allDone(this.#ready.splice(0).map((id) => this.#options.remove(id)));
   }
 
-  /** Pauses the preparation of networks until shortly after the returned object is disposed. Call it while the node is busy. */
+  /**
+   * Pauses the creation of spare container networks until shortly after the returned object is disposed. Call
+   * it while the node is busy.
+   */
   pause(): Disposable {
     this.#pauses++;
     clearTimeout(this.#timer);

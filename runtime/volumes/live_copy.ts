@@ -273,7 +273,7 @@ export class LiveCopy implements StagedCopy {
       signal,
     });
     await this.#rsync([], { paths: directories.map((path) => path || "."), signal });
-    // Set the root directory's time with touch, because rsync would visit all its entries.
+    // Copy the root directory's modification time with `touch`, because rsync would visit all its entries.
     await this.#run(["touch", `--reference=${inside}`, target], { signal });
     return { trees: copied, directories: [...new Set(["", ...directories, ...copied.map(parentOf)])] };
   }

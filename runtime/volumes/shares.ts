@@ -110,7 +110,8 @@ export class Shares {
       const draft = `${this.#seedsDir}/${id}/${fnv1a(share.target)}`;
       await Deno.mkdir(dirname(draft), { recursive: true, mode: 0o700 });
       await seedVolume(draft, { layers, layerFiles, signal, source: share.target });
-      // Copy in the sandbox, because another client of the share could replace a directory with a symbolic link.
+      // Run `cp` in a sandbox, because another client of the share could replace a directory with a symbolic
+      // link.
       const copy = sandboxed({ program: "cp", args: ["-aT", draft, path] }, {
         readable: [draft],
         writable: [path],

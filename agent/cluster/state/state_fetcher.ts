@@ -90,8 +90,8 @@ export class StateFetcher {
     const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];
     const isWitness = !nodeIds.includes(effect.nodeId);
-    // Limit the outstanding questions. The core repeats its questions every second, which would add load to
-    // nodes that are already too busy to respond.
+    // Limit the number of unanswered requests to confirm a failure. They are repeated every second, which
+    // would add load to nodes that are already too busy to respond.
     if (isWitness && (this.#awaited.has(effect.nodeId) || this.#liveAwaited() >= MAX_AWAITED_WITNESSES)) {
       return;
     }

@@ -205,8 +205,8 @@ export class Subnets {
   }
 
   /**
-   * Prepares a node that has been alone so far for joining a cluster. Makes its claims the newest, so that
-   * the existing members keep their subnets in a conflict.
+   * Prepares a node that has been alone so far for joining a cluster. Renews its claims to its subnets. The
+   * older claim wins a conflict, so the existing members keep their subnets.
    */
   prepareJoin(): Promise<void> {
     const { nodeId, own, records } = this.#options;

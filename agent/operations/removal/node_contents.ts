@@ -106,7 +106,7 @@ function stoppedMemberOf(
   return member && replicaName({ ...replica, service: member.release.service!.name, slot: member.slot });
 }
 
-/** Returns the schedules, and the replicas that are not running on any node. */
+/** Returns the cron schedules and the replicas that are currently not running on any node. */
 function dormant(
   { cluster: { core }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
 ): Named[] {

@@ -59,7 +59,7 @@ export class Http2Connection implements Connection, Watched {
   #inner?: Http2WorkloadConn;
   #served = false;
   #draining = false;
-  /** Whether the requests in progress were aborted because the drain took too long. */
+  /** Whether the requests in progress were aborted because draining the connection took too long. */
   #isOverdue = false;
   #resets = 0;
   #resetsSinceMs = 0;

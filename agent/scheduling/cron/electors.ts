@@ -97,7 +97,10 @@ export class Electors {
       `only ${agreeing} of ${electors.length} members agree`;
   }
 
-  /** Asks an elector for its vote. Returns undefined if the elector does not respond. */
+  /**
+   * Asks the member `id` for its vote on whether this node may start a scheduled run. Returns undefined if
+   * the member does not respond.
+   */
   async #ask(
     id: string,
     { scheduleId, dueMs }: { scheduleId: string; dueMs: number },

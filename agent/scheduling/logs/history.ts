@@ -68,8 +68,8 @@ export class History {
   }
 
   async *#send(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
-    // Lines of containers that were removed before following began get no position to resume from, because a
-    // resumed call skips those containers anyway.
+    // If a container was removed before the client began to follow the logs, its lines get no position to
+    // resume from, because a resumed call skips that container anyway.
     const isPast = log.removedMs !== undefined &&
       log.removedMs < (this.#request.resume?.followingMs ?? Infinity);
     for await (const lines of this.#lines(log, range)) {

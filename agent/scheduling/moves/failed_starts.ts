@@ -131,8 +131,8 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   /**
-   * Returns whether the workload is running on this node despite its recorded start failure. That happens if
-   * the node refused to make an offer for a workload that it already runs, for example while it reports a
+   * Returns whether the workload is running on this node although a failure to start it was recorded. That
+   * happens if this node refuses to accept a workload that it already runs, for example while it reports a
    * fault.
    */
   #runsHere({ workloadId }: VmSpawnRequest, volumes: readonly Register[]): boolean {

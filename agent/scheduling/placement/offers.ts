@@ -30,7 +30,7 @@ const QUERY_CAPACITY_BYTES = 800;
 /** Encoding overhead of each receiver's name in a gossip query, in bytes. */
 const NAME_OVERHEAD_BYTES = 3;
 
-/** A member's response to a request for an offer. */
+/** A member's answer to whether it can run a workload: an offer, or a refusal with its reason. */
 export type OfferAnswer =
   | { kind: "offer"; member: ClusterMember; offer?: Offer }
   | { kind: "refusal"; member: ClusterMember; reason: string };

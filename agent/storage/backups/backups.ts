@@ -57,7 +57,10 @@ export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
 
 type ScheduledWorkload = Scheduled & { workload: Workload };
 
-/** Coordinates backups, periodically for this node's workloads and on request, and takes part in those that other nodes coordinate. */
+/**
+ * Coordinates the backups of this node's workloads, both periodic and requested ones. Also takes part in
+ * backups that other nodes coordinate.
+ */
 export class Backups implements AsyncDisposable {
   readonly counters = { completed: 0, failed: 0 };
   readonly #options: BackupsOptions;

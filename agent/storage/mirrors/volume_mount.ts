@@ -103,8 +103,8 @@ export class VolumeMount {
    */
   #isUnfinished = false;
   /**
-   * Whether this agent has seen the copy receive current data, which proves that no disk snapshot has rolled
-   * it back.
+   * Whether this agent has seen this node's copy of the volume receive current data. That proves that the
+   * copy was not rolled back to an older snapshot of the disk.
    */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
@@ -124,7 +124,10 @@ export class VolumeMount {
    */
   #reopenAtMs = 0;
 
-  /** `replace` performs the protocol's `replace` effect, which adds copies in place of the given ones. */
+  /**
+   * `value` is the volume's replicated state. `replace` adds new copies of the volume in place of those with
+   * the given ids.
+   */
   constructor(
     context: MirrorContext,
     { value, replace }: { value: Register; replace: (ids: string[]) => Promise<void> },

@@ -110,7 +110,7 @@ export class Registers {
     return await this.votes.vote(request);
   }
 
-  /** Returns the service through which other nodes ask for this node's votes. */
+  /** Returns the service through which other nodes ask for this node's votes on the state of volumes. */
   service(): ServiceImpl<typeof RegisterService> {
     const requireSelf = (voterId: string) => {
       if (voterId !== this.voter.id) {

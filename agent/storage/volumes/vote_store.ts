@@ -129,7 +129,10 @@ export class VoteStore implements AsyncDisposable {
     );
   }
 
-  /** Forgets the vote on a register. It is removed from the file at the next compaction. */
+  /**
+   * Forgets this node's vote on the state of a volume. The vote is removed from the file at the next
+   * compaction.
+   */
   forget(id: string): void {
     this.#votes.delete(id);
     this.#unsaved.delete(id);

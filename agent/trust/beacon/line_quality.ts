@@ -54,7 +54,7 @@ export class LineQuality {
     return this.#lines.size;
   }
 
-  /** Adds the outcome of a probe. */
+  /** Adds the result of a probe of another node to the measurements of the path to that node. */
   record({ node, via, rttMs }: ProbeResult, nowMs: number): void {
     const line = this.#lines.get(node) ?? { rttsMs: [], probes: [] };
     this.#lines.delete(node);

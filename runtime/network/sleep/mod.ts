@@ -25,8 +25,8 @@ export type { SleepGate } from "./gate.ts";
 const UPDATE_DELAY_MS = 100;
 
 /**
- * The gates that hold connections for a node's sleeping workloads. The firewall rules and the packet queue
- * are created only when the first gate is needed.
+ * Holds back connections to this node's sleeping workloads, with one gate per workload. The firewall rules
+ * and the packet queue are created only when the first gate is needed.
  */
 export class SleepGates {
   readonly #gates = new Map<string, Gate>();

@@ -56,8 +56,9 @@ export class SyncPlan {
   }
 
   /**
-   * Schedules a transfer from a member whose records differ from this node's. `digest` is the digest of the member's records.
-   * `nodes` is the number of members, which determines the jitter.
+   * Schedules fetching the records of a member whose records differ from this node's. `digest` is the digest
+   * of the member's records. `nodes` is the number of members; the more there are, the longer the random
+   * delay can be.
    */
   differs(nodeId: string, digest: bigint, { nowMs, nodes }: { nowMs: number; nodes: number }): void {
     const known = this.#differing.get(nodeId);

@@ -84,8 +84,8 @@ export type ClusterEffect =
    */
   | { kind: "end-duplicate"; id: string; generation: bigint; winner: string; reason: string }
   /**
-   * Stops a local workload that has a tombstone. `from` is the node that published the tombstone; absent if
-   * this node did.
+   * Stops a local workload that has a tombstone, which marks it as permanently stopped. `from` is the node
+   * that published the tombstone; absent if this node did.
    */
   | { kind: "end-stopped"; id: string; generation: bigint; from?: string }
   /**

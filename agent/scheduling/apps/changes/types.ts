@@ -86,7 +86,8 @@ export interface ApplyOptions extends ChangeOptions {
   /** What the change does, for error messages, such as `scale "shop"`. */
   action: string;
   /**
-   * Whether the cluster replaces replicas on its own. A repair skips the checks of placement and capacity.
+   * Whether the change is a repair, in which the cluster replaces replicas without a client's request. A
+   * repair skips the checks of placement and capacity.
    */
   isRepair?: boolean;
   /** Whether the client supplies the definitions of the services, as a deployment does. */

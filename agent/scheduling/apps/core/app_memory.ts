@@ -112,8 +112,8 @@ export class AppMemory {
   }
 
   /**
-   * Caps all step delays after the system clock was set back, so that they do not last until the clock
-   * catches up.
+   * Shortens the delays of all rollout steps after the system clock was set back. Otherwise they would last
+   * until the clock has caught up.
    */
   limitDelays(nowMs: number): void {
     for (const step of this.#paced.keys()) this.#paced.set(step, nowMs + SLOW_START_MS);

@@ -132,8 +132,9 @@ export const DRAINED_MS = 1_000;
  */
 export const APART_MS = 60_000;
 /**
- * Applications that are migrated from Docker together are exposed to clients at the same time. This is how
- * often one that is waiting checks whether the other (`opensWith`) is serving, in milliseconds.
+ * Applications that are migrated from Docker together become reachable for clients at the same time. This is
+ * how often one of them checks whether the application that it waits for (`opensWith`) is serving, in
+ * milliseconds.
  */
 export const OPENING_MS = 100;
 /**

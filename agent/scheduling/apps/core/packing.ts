@@ -18,7 +18,8 @@ export interface Bundle {
    */
   services: readonly string[];
   /**
-   * Whether bundles of the same service must be on different nodes. If false, spreading is only preferred.
+   * Whether sets of replicas that belong to the same service must be on different nodes. If false, spreading
+   * them is only preferred.
    */
   isOnePerNode: boolean;
   /**

@@ -24,7 +24,10 @@ interface Lane {
   receiving: readonly ListedInstance[];
   /** Whether all new replicas of this step (lane) of the rolling update are ready. */
   isReady: boolean;
-  /** Whether the replacement of this lane's replicas has started or finished. */
+  /**
+   * Whether the replacement of the replicas in this step (lane) of the rolling update has started or
+   * finished.
+   */
   isOpen: boolean;
   stopFirst: boolean;
 }

@@ -208,7 +208,7 @@ export class AppBench implements AppsView {
     return core;
   }
 
-  /** Notifies the cores of a change of the records or replicas. */
+  /** Notifies the `AppsCore` of each simulated node that the records or replicas have changed. */
   changed(): void {
     for (const core of this.#cores.values()) core.changed(APP);
     this.#coreOf(this.controller).changed(APP);

@@ -27,8 +27,9 @@ export interface Candidate {
    */
   isIneligible?: boolean;
   /**
-   * Whether the node is preferred for the volumes that fail over together with this one: it is their home
-   * node, or has a copy of the volume whose placement they follow. See {@linkcode leaderOf}.
+   * Whether the node is preferred for the group of volumes that fail over together with this one. That is so
+   * if it is their application's home node, or if it has a copy of the volume whose placement the group
+   * follows; see {@linkcode leaderOf}.
    */
   hasGroup: boolean;
 }

@@ -329,7 +329,7 @@ function compareBallots(a: Ballot, b: Ballot): number {
   return a.round - b.round || compareTexts(a.proposer, b.proposer);
 }
 
-/** Returns the number of votes that forms a majority of a register's voters. */
+/** Returns how many of the nodes that vote on a volume's state form a majority. */
 export function majorityOf({ voters }: Pick<Register, "voters">): number {
   return Math.floor(voters.length / 2) + 1;
 }

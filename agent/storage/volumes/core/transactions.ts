@@ -45,8 +45,8 @@ export function* changeAlone({ id, update }: Change): Changes<Register> {
 }
 
 /**
- * Applies all updates or none. `stepId` must be unique. Competing nodes should all list the same register
- * first.
+ * Applies updates to the replicated state of several volumes, either all or none. `stepId` must be unique.
+ * Competing nodes should all list the same volume first.
  */
 export function* changeInTransaction(
   changes: readonly Change[],

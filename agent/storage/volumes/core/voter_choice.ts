@@ -32,7 +32,7 @@ export interface Electorate {
   stateOf(voter: Voter): VoterState;
 }
 
-/** Returns the target set of voters of a register. */
+/** Returns the nodes that should vote on a volume's state. */
 export function wantedVoters(current: readonly Voter[], { live, stateOf }: Electorate): Voter[] {
   const having = (state: VoterState) => current.filter((voter) => stateOf(voter) === state);
   const all = [live[0], ...having("away"), ...live.slice(1), ...having("absent")];

@@ -254,7 +254,10 @@ export class OwnState {
     }
   }
 
-  /** Adds a tombstone and publishes it in a new version. */
+  /**
+   * Adds a tombstone, which marks a workload as permanently stopped, and publishes it in a new version of
+   * this node's state.
+   */
   bury(tombstone: Tombstone, wallMs: number): StateUpdate[] {
     this.add(tombstone, wallMs);
     return this.#commit([{ kind: "tombstone", tombstone }], wallMs);

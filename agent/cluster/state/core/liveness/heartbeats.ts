@@ -137,8 +137,8 @@ export class Heartbeats {
   }
 
   /**
-   * Runs one round of a roll call: asks the next batch of live nodes that were not heard from after `sinceMs`
-   * for a heartbeat. Must be called repeatedly until enough nodes have replied.
+   * Asks the next batch of live nodes that were not heard from after `sinceMs` for a heartbeat. Must be
+   * called repeatedly until enough nodes have replied.
    */
   #callRoll(sinceMs: number): void {
     const { nowMs, size, ring: { others } } = this.#context;

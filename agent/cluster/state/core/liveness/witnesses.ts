@@ -86,8 +86,8 @@ export class Witnesses {
       // answers may be outdated.
       for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
     }
-    // Prefer witnesses that have confirmed another failure, because opening a new connection costs far more
-    // than asking a question.
+    // Prefer to ask nodes that have already confirmed another failure. The connections to them are open, and
+    // opening a new one costs far more than asking a question.
     const confirming = [...this.#cases].filter(([id]) => !about.includes(id)).map(([, { answers }]) =>
       answers
     );
