@@ -318,8 +318,8 @@ export class ClusterCore {
   }
 
   /**
-   * Handles the result of probing whether the proxy of an unreachable node still accepts connections (the
-   * effect `probe-proxy`).
+   * Handles the mirror nodes' report on whether an unreachable node is still writing to them (the effect
+   * `ask-mirrors`).
    */
   mirrorsAnswered(nowMs: number, nodeId: string, report: PrimaryReport): ClusterEffect[] {
     return this.#input(nowMs, () => this.#failover.unattended.answered(nodeId, report));
