@@ -92,7 +92,7 @@ export interface AgentConfig {
   hasUserNamespaces?: boolean;
   /** Settings for virtual machines. If absent, the runtime's defaults apply. */
   vm?: VmSettings;
-  /** Interval between two signed proofs of a running workload's resource use, in milliseconds. */
+  /** Interval between two signed reports (proofs) of a running workload's resource use, in milliseconds. */
   proofIntervalMs: number;
   /**
    * How long this node must be healthy and in sync before applications fail back to it as their home node, in

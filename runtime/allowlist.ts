@@ -210,7 +210,7 @@ export function allowedPath(entry: string): AllowedPath | undefined {
   return { path: posix.resolve(path), access: access as AllowedPath["access"] };
 }
 
-/** Returns the entry that allows a path. */
+/** Returns the allowlist entry that lets workloads mount a host path. */
 export function pathEntry({ path, access }: AllowedPath): string {
   // The default suffix `:rw` is omitted, unless the path looks like it has a suffix: a directory named "a:ro"
   // would be parsed as "a".

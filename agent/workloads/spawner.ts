@@ -53,9 +53,10 @@ export interface WorkloadStart {
    */
   groupVolumes?: readonly string[];
   /**
-   * Whether the moved workload may be unable to become healthy until other workloads run or can reach it.
-   * These are the workloads that share its volumes, or the other replicas of its stateful service. If set,
-   * the move does not wait for its health; see {@linkcode completeMove}. Set only with `takenFrom`.
+   * Whether the moved workload may need other workloads to become healthy: those that share its volumes, or
+   * the other replicas of its stateful service. They may first have to run, or be able to reach it. If set,
+   * the move does not wait for the workload to become healthy; see {@linkcode completeMove}. Set only with
+   * `takenFrom`.
    */
   needsOthers?: boolean;
   /**

@@ -23,7 +23,7 @@ export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "ca
 export interface Selection {
   kinds?: readonly OperationKind[];
   volume?: string;
-  /** The application that the operation belongs to, or a list of which any may match. */
+  /** The application that the operation must belong to. With a list, it must belong to one of them. */
   application?: string | readonly string[];
 }
 

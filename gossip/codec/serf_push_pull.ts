@@ -13,8 +13,8 @@ export interface EventSlot {
 }
 
 /**
- * Cursor over this node's encoded {@linkcode EventSlot}s. The decoder of a peer's state uses it to skip the slots that this node
- * already has.
+ * Cursor over this node's encoded {@linkcode EventSlot}s, each of which holds the user events of one Lamport
+ * time. The decoder of a peer's state uses it to skip the slots that this node already has.
  */
 export interface KnownSlots {
   /**

@@ -67,7 +67,10 @@ export class Driver implements AsyncDisposable {
     this.run((nowMs) => this.#core.start(nowMs));
   }
 
-  /** Feeds an input to the {@linkcode SerfCore}, and performs the I/O that it requests in response. */
+  /**
+   * Calls `input` with the current time. `input` passes an event to the {@linkcode SerfCore}, and this method
+   * then performs the I/O that the core has requested.
+   */
   run<T>(input: (nowMs: number) => T): T {
     try {
       return input(this.#clock.now());

@@ -76,8 +76,8 @@ export class UnauthenticatedConnections {
 }
 
 /**
- * Returns the number of connections of a network, and the address with the most connections. `closes` contains the functions that
- * close the connections of this address.
+ * Returns the total number of connections from a client network, and the address in it that has the most
+ * connections. `closes` contains the functions that close the connections from this address.
  */
 function busiest(
   ofNetwork: ConnectionsByAddress,

@@ -320,8 +320,8 @@ export class FrontEnd {
       const readers: ReadBitmap[] = [];
       const sizeBytes = (await describeNode(monitor, NODE)).image["virtual-size"];
       for (const name of names) {
-        // The export must be writable, because QEMU otherwise refuses to export a bitmap that is still
-        // recording.
+        // The NBD export must be writable, because QEMU otherwise refuses to export a dirty bitmap that is
+        // still recording writes.
         await monitor.execute("block-export-add", {
           type: "nbd",
           id: name,

@@ -111,7 +111,10 @@ export interface EnrolOptions {
   recordsDigest: bigint;
   /** Version and digest of this node's current cluster keys. */
   keysId: KeysId;
-  /** Reports whether a node is known as a member. Without a token, keys are accepted only from members. */
+  /**
+   * Reports whether a node is known as a member. Without a join token, this node accepts the cluster's keys
+   * only from a known member.
+   */
   isMember: (nodeId: string) => boolean;
   signal: AbortSignal;
 }

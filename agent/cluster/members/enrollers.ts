@@ -146,7 +146,7 @@ export class Enrollers {
       const { tokenCreator } = fromBinary(MemberRecordSchema, member);
       return tokenCreator ? [tokenCreator] : [];
     } catch {
-      return []; // the record is invalid, so only its writer is known
+      return []; // The record is invalid, so nothing is known about it except which node wrote it.
     }
   }
 

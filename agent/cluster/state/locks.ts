@@ -46,7 +46,10 @@ export interface LockManagerOptions {
 /** Exclusive lease on a name or workload for the duration of an operation. */
 export interface Lock {
   kind: "granted";
-  /** Id of another node whose state or records were changed under the previous lock on this key; absent if there is none. */
+  /**
+   * Id of another node whose state or records the previous holder of this lock has changed. Absent if there
+   * is none.
+   */
   changedOn?: string;
   /**
    * Updates the description of the lock's holder. Callers that are refused the same key receive this

@@ -70,7 +70,7 @@ export interface IngressOptions {
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
   /** Returns the machine's addresses, excluding floating addresses. */
   machineNetwork: () => MachineNetwork;
-  /** Publishes this node's state, with {@linkcode Ingress.tags}. */
+  /** Publishes this node's state to the cluster, including the tags from {@linkcode Ingress.tags}. */
   publish: () => void;
   /**
    * Called when a floating address was added to or removed from this machine. Resolves once the published

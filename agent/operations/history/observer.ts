@@ -79,8 +79,8 @@ export class Observer {
   }
 
   /**
-   * Returns whether something that is missing from an observation may simply not have reached this node yet.
-   * If so, it must not be treated as removed.
+   * Returns whether a replica or record that is missing from the observed state of an application or workload
+   * may simply not have reached this node yet. If so, it must not be treated as removed.
    */
   isIncomplete({ subject, services }: Observation): boolean {
     const { core, apps, isInformed } = this.#options;

@@ -75,7 +75,7 @@ export class AddressBook {
   }
 
   /**
-   * All virtual addresses that clients may have cached, including the addresses of slots that no longer
+   * All virtual addresses that clients may have cached, including the addresses of replicas that no longer
    * exist.
    */
   get entries(): AddressEntries {

@@ -31,7 +31,10 @@ export class Balancer {
 
   constructor(private readonly options: BalancerOptions) {}
 
-  /** Returns the load of a workload. Loads are kept when the routes change. */
+  /**
+   * Returns the load balancer's counts of requests in flight and of failures for a workload. They are kept
+   * when the routes change.
+   */
   load(id: string): Load {
     let load = this.#loads.get(id);
     if (load === undefined) this.#loads.set(id, load = { inFlight: 0, failures: 0, retryMs: 0 });

@@ -199,8 +199,8 @@ export class ProxyWorker {
       const { added, removed } = this.#upstreams.set(key, texts);
       hasOtherUpstreams ||= added.length + removed.length > 0;
     }
-    // Forgets only workloads that have no route left, because a workload may have moved to another route
-    // group.
+    // Discard a workload's load-balancing counts only if it has no route left. Its route may just have moved
+    // to another route group.
     for (const id of removedIds.filter((id) => !this.#routed.has(id))) this.#balancer.forget(id);
     if (removedIds.length > 0) context.counters.workloads.retain(this.#routed);
     const local = [...changes.values()].flatMap(({ routes }) => routes).filter(({ upstream }) =>

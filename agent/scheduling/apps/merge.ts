@@ -12,7 +12,7 @@ import { applicationAddresses } from "./check_application.ts";
 import { sharesMounts } from "./core/start_plan.ts";
 import { isStoppedInPlace, type Observed } from "./core/problems.ts";
 
-/** The services of an application after a merge. */
+/** The result of merging the services from the Compose files into an application's deployed services. */
 export interface Merged {
   services: Service[];
   /** Names of the services whose settings this merge takes from the Compose files. */

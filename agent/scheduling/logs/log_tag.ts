@@ -43,7 +43,10 @@ export function logTag(logs: Iterable<ContainerLog>, options: LogTagOptions): Re
   return { [TAG.logs]: `=${Array.from(keys, hashOf).sort().join("")}` };
 }
 
-/** Returns whether a node with this log tag may have logs of any of these applications or workload ids. */
+/**
+ * Returns whether a node may have logs of any of the applications or workload ids in `keys`. `tag` is the
+ * node's published list of hashes of the applications and workloads whose logs it has.
+ */
 export function mayHaveLogs(tag: string, keys: readonly string[]): boolean {
   const hashes: string[] = tag.slice(1).match(new RegExp(`.{${HASH_LENGTH}}`, "g")) ?? [];
   return !tag.startsWith("=") || keys.some((key) => hashes.includes(hashOf(key)));

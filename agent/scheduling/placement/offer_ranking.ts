@@ -130,7 +130,7 @@ interface Offered {
   offer: Offer | undefined;
   /** Policy score; 0 without a policy. */
   policyScore: number;
-  /** Tie-breaker among equal offers. Lower is better. */
+  /** Breaks ties between nodes that are equally suited to run the workload. Lower is better. */
   turn: number;
 }
 

@@ -18,7 +18,8 @@ import { withoutRoutes } from "../../spec/routing.ts";
 import { LATECOMER_MS } from "./offer_ranking.ts";
 
 /**
- * Timeout of a call that requests an offer from one node, including the connection setup, in milliseconds.
+ * Timeout of a call that asks one node whether it can run a workload, including the connection setup, in
+ * milliseconds.
  */
 export const CALL_WAIT_MS = 5_000;
 /** Maximum size of a spawn request that fits into a gossip query, in bytes. */

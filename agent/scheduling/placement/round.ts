@@ -209,9 +209,10 @@ export class Round {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
     if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
-      // Placements that began later on this node may have started their workloads there first. They have
-      // already counted this workload on that node, so retry there with a higher limit. Choosing a node again
-      // would count this workload twice.
+      // The node now has more workloads than when it offered to run this one. They may come from placements
+      // that this node began later, but that got there first. Those placements have already counted this
+      // workload on that node, so retry there with a higher limit. Choosing a node again would count this
+      // workload twice.
       const others = this.#counts!.least.get(nodeId)! - 1;
       if (this.#timesCrowded++ === 0 && others > maxWorkloads) {
         this.conditions = { siblings, maxWorkloads: others };

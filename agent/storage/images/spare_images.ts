@@ -149,7 +149,7 @@ export class SpareImages {
     return needed;
   }
 
-  /** Returns this node's share of the spare copies, by `versionName`. */
+  /** Returns the images of which this node must keep a spare copy for failovers, by `versionName`. */
   #own(): Map<string, Needed> {
     const { nodeId: selfId, core, signatureRules } = this.#options;
     const needed = this.#needed();

@@ -15,8 +15,8 @@ const MAINTENANCE_MS = 2_000;
 const LOW_DISK_BYTES = 2 ** 30;
 
 /**
- * Keeps the files of this node's copies consistent with their registers, and warns before they fill the disk.
- * Runs until the agent stops.
+ * Keeps the files of this node's volume copies consistent with the volumes' replicated state, and warns
+ * before the files fill the disk. Runs until the agent stops.
  */
 export async function keepFiles(
   context: MirrorContext,

@@ -120,8 +120,9 @@ export class Takeovers {
   }
 
   /**
-   * Throws `precondition` for up to {@linkcode DEFER_MS} if this node would have to compare its copy with
-   * another mirror, while that mirror could take over at once.
+   * Lets a better prepared mirror take over first, by throwing `precondition` for up to {@linkcode DEFER_MS}.
+   * This happens if this node would have to compare its copy with that mirror's, while that mirror could take
+   * over at once.
    */
   async #deferIfInterrupted(value: Register): Promise<void> {
     const readier = await findReadierMirror(this.#context, value);

@@ -38,7 +38,7 @@ export interface LeasesOptions {
   nodeId: string;
   store: VolumeStore;
   fence: Fence;
-  /** Duration of a lease, in milliseconds. */
+  /** Duration of the lease that a primary must hold to use a volume, in milliseconds. */
   leaseMs: number;
   users: () => VolumeUser[];
   /** Stops a workload's process within `graceMs`. The workload restarts once its volumes are usable again. */

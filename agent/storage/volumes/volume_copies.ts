@@ -120,7 +120,10 @@ export class VolumeCopies implements AsyncDisposable {
   /** When the leases of former primaries expire, by volume and epoch, in monotonic milliseconds. */
   readonly #waits = new Map<string, number>();
   readonly #settling = new Set<Promise<void>>();
-  /** Cached results of {@linkcode restoredAtMs} for all volumes. Cleared when a register changes. */
+  /**
+   * Cached results of {@linkcode restoredAtMs} for all volumes. Cleared when a volume's replicated state
+   * changes.
+   */
   #restored: ReadonlyMap<string, number> | undefined;
   /** Cached names of the mirrored volumes. Cleared when a register changes. */
   #mirrored: ReadonlySet<string> | undefined;

@@ -105,7 +105,10 @@ export class VolumeRecords {
     await this.#options.records.remove(`${PREFIX}${id}`);
   }
 
-  /** Calls `changed` with each value that a member publishes. Returns a function that removes the listener. */
+  /**
+   * Calls `changed` with a volume's replicated state each time a member publishes it. Returns a function that
+   * removes the listener.
+   */
   listen(changed: (value: Register) => void): () => void {
     return this.#options.records.listen(PREFIX, (record) => {
       const value = this.#decode(record);

@@ -198,7 +198,10 @@ export class Reputation {
     return { score, ...(ownWeight > 0 && { own: good / ownWeight }), ownWeight, observers: heard.observers };
   }
 
-  /** Returns the observations to share with other nodes: the worst scores first, then the highest weights. */
+  /**
+   * Returns this node's observations of how other nodes have behaved, for sharing with the cluster. The worst
+   * scores come first, and among similar scores, those with the most evidence.
+   */
   share(nowMs: number): SharedObservation[] {
     const all: SharedObservation[] = [];
     for (const nodeId of this.#seen.keys()) {

@@ -26,7 +26,10 @@ export function requiredKeys({ permissions }: Policy, image: string): Readonly<R
     .map(({ keys }) => keys);
 }
 
-/** Returns the signature rules for an image, from a policy and from the permissive policies that are combined with it. */
+/**
+ * Returns the signature rules for an image, from a policy and from the advisory policies attached to it,
+ * which only report violations.
+ */
 export function requiredSignatures(
   policy: Policy,
   image: string,

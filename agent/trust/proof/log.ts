@@ -278,9 +278,9 @@ export const MAX_LOG_BYTES = 1 << 20;
 const KEPT_BYTES = MAX_LOG_BYTES / 2;
 
 /**
- * Compacts a proof log: keeps the first proof, and the newest proofs up to a total of `keptBytes`. A
- * checkpoint replaces the proofs in between. Returns the lines unchanged if any line is invalid or there is
- * nothing to remove.
+ * Compacts a log of proofs (signed reports of a workload's resource use). Keeps the first proof, and the
+ * newest proofs up to a total of `keptBytes`. A checkpoint replaces the proofs in between. Returns the lines
+ * unchanged if any line is invalid or there is nothing to remove.
  */
 export function compact(
   lines: readonly string[],

@@ -28,7 +28,7 @@ import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
  * their next wake-up. Further ones wait.
  */
 const MAX_CONCURRENT_PREPARATIONS = 2;
-/** Maximum number of workloads that fall asleep concurrently. Others stay awake until their turn. */
+/** Maximum number of workloads that are put to sleep concurrently. Others stay awake until their turn. */
 const MAX_CONCURRENT_SLEEPS = 16;
 /**
  * Maximum number of containers that wake concurrently. MicroVMs have a separate limit of the same size.

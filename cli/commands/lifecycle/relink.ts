@@ -325,8 +325,8 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   await api.client(AppService).changeSources({ application, changes, contents: contents.all }).catch(
     async (error) => {
       const { code } = ConnectError.from(error);
-      // Withdraw the allowlist entries only after a clear rejection. After any other failure, replicas may
-      // already use the new sources.
+      // Remove the new paths from the allowlist again only if the agent has clearly rejected the change.
+      // After any other failure, replicas may already mount these paths.
       if (code === Code.FailedPrecondition || code === Code.Unimplemented) await withdraw();
       if (code !== Code.Unimplemented) return api.failure(action)(error);
       throw new CommandError(

@@ -79,7 +79,10 @@ export async function findDockerLeftovers(
   return leftovers;
 }
 
-/** Returns the names of the containers that mount a path in a directory, without the stopped ones of the application's own project. */
+/**
+ * Returns the names of the Docker containers that mount a path inside `directory`. Ignores stopped containers
+ * of the application's own Compose project.
+ */
 export function containersUsing(
   directory: string,
   { application, containers }: { application: string; containers: readonly DockerContainer[] },

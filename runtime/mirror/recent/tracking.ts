@@ -49,8 +49,8 @@ export class WriteTracking {
   #last: { key: string; writtenBytes: number } | undefined;
 
   /**
-   * Gives the peers new dirty bitmaps, if they have none yet or enough was written. Throws {@linkcode
-   * PeerError}.
+   * Tells the mirrors to start new dirty bitmaps, if they have none yet or if {@linkcode RENEWAL_BYTES} were
+   * written since the last ones. Throws {@linkcode PeerError}.
    */
   async renewIfDue(
     peers: readonly Peer[],

@@ -148,8 +148,9 @@ export class SwitchGates implements Disposable {
   }
 
   /**
-   * Returns the gates that hold a packet until a new container listens. If two new containers connect to each
-   * other before they listen, holding both would deadlock them, so the packets of both pass.
+   * Returns the gates that hold back a packet until the new container to which it is addressed listens.
+   * Returns none if two new containers connect to each other before they listen, because holding back the
+   * packets of both would deadlock them.
    */
   #startGates({ address, client }: QueuedPacket): Gate[] {
     const [from] = client.split(":");

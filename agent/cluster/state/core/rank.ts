@@ -82,8 +82,8 @@ export class OwnRank {
   #isAlone: boolean;
   #isMinority: boolean;
   /**
-   * Time at which this node last regained a majority. Undefined before that, and after {@linkcode settle} has reset this node's
-   * rank.
+   * Time at which this node last regained contact with a majority of the cluster. Undefined before that, and
+   * after {@linkcode settle} has reset this node's rank.
    */
   #regainedMs: number | undefined;
   #retryMs = -Infinity;

@@ -20,7 +20,7 @@ import type { Records } from "../../records/records.ts";
 const HOP_REPAIR_MS = 5_000;
 /** Maximum size of a published proxy certificate, in bytes. Larger certificates are ignored. */
 const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
-/** Number of other ports to try if the default port is in use. */
+/** Number of fallback ports to try for requests between proxies if the default port is in use. */
 const OTHER_PORTS = 4;
 /** Start of the dynamic port range (RFC 6335), from which the fallback ports are chosen. */
 const FIRST_DYNAMIC_PORT = 49_152;

@@ -77,7 +77,8 @@ export class Claims {
     this.#rivals = undefined;
     if (this.#claims.delete(nodeId)) this.#sorted = this.#sorted.filter((each) => each.nodeId !== nodeId);
     if (claim === undefined) return;
-    // Store a copy, because conflicts are looked up by the object identity of each claim.
+    // Store a copy, because conflicts are looked up by the object identity of each claim, so no two claims
+    // may be the same object.
     const own = structuredClone(claim);
     this.#claims.set(nodeId, own);
     for (const each of [own, ...own.further ?? []]) {

@@ -29,7 +29,7 @@ interface CopiesOptions {
    * no setting.
    */
   copies: number;
-  /** Services whose replicas can be kept, in order of preference. */
+  /** The services of earlier revisions whose replicas could be kept, in order of preference. */
   earlier: readonly ServiceRelease[];
   /**
    * Returns the copy settings of the volumes that a service's replicas use, or undefined if no replica has

@@ -20,7 +20,10 @@ interface ImageChange {
   isDeployed?: (service: string) => boolean;
 }
 
-/** Returns `AppFolders.updated_images` after a change. */
+/**
+ * Returns the new value of `AppFolders.updated_images`, the list of services whose image was updated since
+ * they were deployed, after a change of the application.
+ */
 export function updatedImages(
   known: readonly UpdatedImage[],
   { before, services, updated, isDeployed }: ImageChange,

@@ -62,7 +62,10 @@ export class TakeoverQueue {
     this.#waiting = [...this.#waiting, takeover].sort((a, b) => a.dependencies - b.dependencies);
   }
 
-  /** Begins a queued takeover if it is next and the limit allows. Returns whether it has begun. */
+  /**
+   * Marks a queued takeover of volumes as running, if it is next in the queue and the limit on concurrent
+   * takeovers allows it. Returns whether it may begin.
+   */
   tryBegin(takeover: Takeover, nowMs: number): boolean {
     const busy = new Set(this.#running.keys().map(({ group }) => group));
     const next = this.#waiting.find(({ group }) => !busy.has(group));

@@ -60,7 +60,7 @@ export interface MountFacts {
   readonly managedFacts?: ManagedDirectoryFacts;
 }
 
-/** The decision on how services get one mounted path. */
+/** A path that the Compose files mount, and the decision on how to provide it to the services. */
 export interface PathRow {
   /**
    * How the path is provided:

@@ -40,8 +40,8 @@ export async function inspectDocker(deployment: Deployment): Promise<LocalDocker
     },
     async blockProject() {
       if (written.length === 0) return undefined;
-      // If the deployment is rejected, Docker may start the project again only if this deployment has blocked
-      // it. A block from an earlier deployment stays.
+      // If the deployment is rejected, let Docker start the project again only if this deployment is the one
+      // that has blocked it. If an earlier deployment has blocked it, it stays blocked.
       const hasRun = known.isDeployed || await hasDockerBlock(name, io);
       if (!hasRun) await confirmFormerVersions(deployment);
       await blockDocker(written, deployment);

@@ -39,7 +39,10 @@ export async function noteDockerBlocks(all: readonly MigrationContext[]): Promis
   }
 }
 
-/** Imports Docker's images into the cluster, and adds their digests to the request's `TakeOver`. */
+/**
+ * Imports the Docker project's images into the cluster, and adds their digests to `takeOver` in the
+ * deployment request.
+ */
 export async function takeImages(moving: MigrationContext & Attempt, interrupt: Interrupt): Promise<void> {
   const { move, journal, api, io } = moving;
   const { images } = await api.client(ImageService).listImages({}, { signal: interrupt.signal })
