@@ -39,11 +39,11 @@ const PURPOSES = {
   routine: { files: 32, kept: FILES / 2 },
 };
 /**
- * Free space that must remain after the ballast is restored, as a number of small ballast files. With less,
- * the ballast is not restored.
+ * The ballast files, which reserve disk space, are recreated only if this much space stays free afterwards.
+ * Counted in small ballast files.
  */
 const MARGIN_FILES = 128;
-/** Interval between attempts to restore the ballast, in milliseconds. */
+/** Interval between attempts to recreate the deleted ballast files, in milliseconds. */
 const RESTORE_MS = 5_000;
 
 // From <fcntl.h> and <errno.h>.

@@ -14,8 +14,8 @@ const MAX_KEYS_TRIED = 4;
 export type Merge = (remote: PushPull, options: { answered: boolean }) => string | undefined;
 
 /**
- * Runs the push/pulls that this node starts. A join also tries the other installed keys, in case the peer
- * lacks this node's primary key.
+ * Runs the exchanges of full states (push/pulls) that this node starts. A join also tries the other installed
+ * keys, in case the peer lacks this node's primary key.
  */
 export class Exchanges {
   readonly #ctx: Context;

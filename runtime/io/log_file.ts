@@ -196,8 +196,8 @@ export class LogFile {
   async #findBase(size: number): Promise<number> {
     using file = await Deno.open(this.path, { read: true });
     // Start the search near the end of the log. Trimming keeps at most the log's capacity, so everything
-    // earlier is taken to be part of the hole. Only data that was appended since the last trim can exceed the
-    // capacity.
+    // earlier is assumed to be part of the hole. At worst, this skips old data that the next trim would
+    // delete.
     let position = Math.max(0, size - capacityOf(this.#limits));
     await file.seek(position, Deno.SeekMode.Start);
     const block = new Uint8Array(SCAN_BLOCK_BYTES);
@@ -247,7 +247,10 @@ const PUNCH_TIMEOUT_MS = 30_000;
 
 /** File operations for trimming a log. Tests replace them to inject failures. */
 export interface LogStorage {
-  /** Returns the stored base offset, at which the kept data begins; undefined if it is missing or invalid. */
+  /**
+   * Returns the stored base offset, which is where the log's untrimmed data begins. Undefined if it is
+   * missing or invalid.
+   */
   readBase(): Promise<number | undefined>;
   /** Stores the base offset durably. */
   writeBase(base: number): Promise<void>;

@@ -249,7 +249,10 @@ export class Daemon {
     await removeAll(this.dir);
   }
 
-  /** Writes a key for TLS, and returns the properties of the QEMU object `id` that uses it. */
+  /**
+   * Writes a pre-shared TLS key to the daemon's directory, and returns the properties of the QEMU object `id`
+   * that uses the key.
+   */
   async credentials(
     id: string,
     { key, endpoint }: { key: string; endpoint: "client" | "server" },

@@ -289,8 +289,8 @@ export class Subnets {
   }
 
   /**
-   * Checks for conflicts: keeps this node's subnet or moves to another, and reports new problems. Returns
-   * false if the check failed and must be retried.
+   * Checks this node's subnet for conflicts, switches to another subnet if necessary, and reports new
+   * problems. Returns false if the check failed and must be retried.
    */
   async #review(cluster: SubnetCluster): Promise<boolean> {
     const { nodeId, own, records: { claims }, log } = this.#options;

@@ -27,8 +27,8 @@ export async function listCopies(files: CopyFiles): Promise<Omit<ListCopiesRespo
 
 /**
  * Asks the live nodes about their volume copies, and adds their reports to a snapshot of the cluster state.
- * Does so only as far as the plan for recovering from a lost node depends on them. Throws if a node does not
- * respond, because the plan could otherwise miss the newest data.
+ * Asks only the nodes whose reports can affect the plan for recovering from a lost node. Throws if a node
+ * does not respond, because the plan could otherwise miss the newest data.
  */
 export async function addCopyReports(
   snapshot: Snapshot,

@@ -38,8 +38,9 @@ export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
 }
 
 /**
- * Returns the instance of a member that gets new connections, or undefined if no instance is running. An
- * instance whose agent is down still counts until another node has taken over the workload.
+ * Returns the instance to which new connections to a member of a private network go, or undefined if no
+ * instance is running. An instance whose agent is down still counts until another node has taken over the
+ * workload.
  */
 export function targetOf({ copies }: NetworkMember): MemberInstance | undefined {
   const addressed = prefer(copies, ({ isLive }) => isLive).filter(({ address }) => address !== "");

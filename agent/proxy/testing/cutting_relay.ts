@@ -9,7 +9,10 @@ import { closeQuietly } from "../io/conn.ts";
  * direction.
  */
 const MAX_CUTS = 6;
-/** Maximum pause before a piece, milliseconds. Twice the time for which the proxy waits for the first bytes of a client. */
+/**
+ * Maximum pause before the relay forwards a piece of data, in milliseconds. It is twice as long as the proxy
+ * waits for a client's first bytes.
+ */
 const MAX_PAUSE_MS = 40;
 
 /**

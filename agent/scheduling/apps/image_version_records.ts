@@ -60,11 +60,11 @@ export class ImageVersionRecords {
   }
 
   /**
-   * Adds or replaces version entries, and drops the oldest beyond the limits. Returns false if `changed` is
-   * empty. The caller must hold the application's lock.
+   * Adds or replaces the known versions of an application's images, and drops the oldest beyond the limits.
+   * Returns false if `changed` is empty. The caller must hold the application's lock.
    *
-   * If `used` lists the tags of all services, at most {@linkcode MAX_REVISIONS} other tags are kept, because
-   * a CI pipeline can deploy a new tag each time.
+   * `used` lists the image tags of all services. If it is given, at most {@linkcode MAX_REVISIONS} other tags
+   * are kept, because a CI pipeline can deploy a new tag each time.
    */
   async put(
     application: string,

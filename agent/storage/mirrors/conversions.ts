@@ -232,8 +232,8 @@ export class Conversions {
         // workloads are stopped, is fast.
         await this.#fillImage(copy.prepare);
         await primaryCopy.mount([]);
-        // Verify with an empty update that the register can be changed, before stopping the workloads.
-        // Without a majority of voters, they could not start again.
+        // Before stopping the workloads, make an empty change to the volume's replicated state, to verify
+        // that a majority is reachable. Without one, the workloads could not start again.
         await mount.change(amend(primary, {}));
       }
       using _sealed = await directories.managedDirectories?.seal([name]);

@@ -273,8 +273,8 @@ export class CopyFiles {
 }
 
 /**
- * Returns the path of the draft disk image in a volume's directory. The image stays there until a register
- * lists it as a copy.
+ * Returns the path at which a new disk image is prepared in a volume's directory. The image stays there until
+ * the volume's replicated state lists it as a copy.
  */
 export function imageIn(dir: string): string {
   return `${dir}/image`;

@@ -38,7 +38,7 @@ export const REPLACE_MS = 600_000;
 export const MOVE_PEER_MS = 120_000;
 /** Initial and maximum delay after a failed repair, in milliseconds. */
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
-/** Number of failed repairs after which a caller stops waiting. */
+/** Number of failed repairs after which a caller stops waiting for the volume to have all its copies. */
 const MAX_FAILURES = 3;
 /** If a resync has advanced by this many bytes, its earlier failures no longer count. */
 const HEADWAY_BYTES = 256 << 20;
@@ -573,7 +573,7 @@ export class Repairs {
       throw error;
     } finally {
       this.progress.delete(copy.id);
-      // Stop sending writes to a mirror that has not joined the in-sync set.
+      // Stop sending writes to the mirror, unless the resync has brought it in sync.
       ended.abort();
       this.#context.resyncs.end(copy.id);
     }

@@ -140,7 +140,7 @@ export class VolumeMount {
     this.directory = new VolumeDirectory(value.name, context);
   }
 
-  /** Latest known value of the register. */
+  /** The latest known replicated state of the volume. */
   get value(): Register {
     return this.#context.registers.records.get(this.#first.id) ?? this.#first;
   }
@@ -203,8 +203,8 @@ export class VolumeMount {
     if (this.isOpen) return;
     await this.#turn.runExclusive(async () => {
       if (this.isOpen || !isWanted()) return;
-      // The machine was reverted to a disk snapshot from before the volume became a disk image, so the volume
-      // looks like a plain directory. Mark the directory as mirrored again.
+      // If the machine was reverted to a disk snapshot from before the volume became a disk image, the volume
+      // looks like a plain directory. In that case, mark the directory as mirrored again.
       if (
         hasImage(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
       ) {

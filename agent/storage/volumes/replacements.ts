@@ -273,8 +273,8 @@ export class Replacements {
   }
 
   /**
-   * Verifies that the voters can store a change, and returns the register's current value. Throws
-   * `precondition` if the volume is moving, or has moved, to another node.
+   * Verifies that a majority is available to change the volume's replicated state, and returns that state.
+   * Throws `precondition` if the volume is moving, or has moved, to another node.
    */
   async #confirm(
     { id, name, oldCopyId }: Pick<ReplacedVolume, "id" | "name" | "oldCopyId">,

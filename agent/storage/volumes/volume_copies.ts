@@ -125,7 +125,7 @@ export class VolumeCopies implements AsyncDisposable {
    * changes.
    */
   #restored: ReadonlyMap<string, number> | undefined;
-  /** Cached names of the mirrored volumes. Cleared when a register changes. */
+  /** Cached names of the mirrored volumes. Cleared when the replicated state of any volume changes. */
   #mirrored: ReadonlySet<string> | undefined;
   #member: { cluster: VolumeCluster; maintenance: RegisterMaintenance } | undefined;
   #running: Promise<void> = Promise.resolve();

@@ -16,7 +16,7 @@ export interface ManagedPath {
   volume: string;
   /** Absolute path of the managed directory. */
   directory: string;
-  /** Relative to `directory`; empty for the directory itself. */
+  /** The path relative to `directory`; empty for the directory itself. */
   rest: string;
 }
 

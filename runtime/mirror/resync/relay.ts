@@ -27,8 +27,8 @@ export const RELAY_EXPORT = "peer";
 const PROBE_MS = 250;
 /**
  * Script that kills a resync's relay daemon, whose pid is $1, as soon as the agent has exited or has written
- * no line to descriptor 3 for $2 seconds. Without an agent, nothing else would release writes that wait for
- * the relay.
+ * no line to descriptor 3 for $2 seconds. Without an agent, nothing else would unblock the writes that wait
+ * for the relay.
  */
 const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready

@@ -5,7 +5,7 @@ import { decodeStamp, encodeStamp, type Stamp, STAMP_BYTES } from "../stamp.ts";
 
 const HOLE = new Uint8Array(BLOCK_BYTES);
 
-/** A sparse image in memory. Like a real one, it ends with its stamp. */
+/** A sparse disk image in memory. Like a real one, it ends with the version stamp of its data. */
 export class MemoryImage implements BlockImage {
   /** Whether mirrored writes block, as on a hanging disk. Reads still succeed. */
   isFrozen = false;

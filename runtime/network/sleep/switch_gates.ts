@@ -107,7 +107,10 @@ export class SwitchGates implements Disposable {
     }
   }
 
-  /** Stops holding the connections that `source` has asked to hold, except for those in `waits`. */
+  /**
+   * Lets through the connections that `source` has asked to hold back, except for those that are still listed
+   * in `waits`.
+   */
   retain(source: WaitSource, waits: readonly Wait[]): void {
     const kept = new Set(waits.map((wait) => keyOf(source, wait)));
     for (const [key, entry] of this.#entries) {

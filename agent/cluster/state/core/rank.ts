@@ -223,9 +223,9 @@ export class OwnRank {
   }
 
   /**
-   * Returns the rank (the priority among duplicates) of an instance that this run of the agent has started.
-   * If the workload was moved from a live node, the new instance counts as started with a majority, so that
-   * it does not rank below the old instance.
+   * Returns the rank of an instance that this run of the agent has started. The rank decides which of two
+   * duplicate instances survives. If the workload was moved here from a live node, the new instance counts as
+   * started with a majority, so that it does not rank below the old one.
    */
   #placed(other: OtherInstance | undefined): Rank {
     if (other?.isLive === false && this.#isMinority) return Rank.MINORITY;

@@ -73,7 +73,10 @@ export interface NodeView {
   deadMs: number | undefined;
   /** Last known state; absent if unknown. */
   state: KnownState | undefined;
-  /** Whether `state` is the node's latest state. False after a change of `life`, until the node has confirmed the version. */
+  /**
+   * Whether `state` is the node's latest state. False after the node has become reachable or unreachable
+   * (`life`), until it has confirmed the version of its state.
+   */
   isCurrent: boolean;
   /** Whether the node's latest heartbeat reported that its link passes only small packets. */
   hasBadLink?: boolean;

@@ -41,7 +41,10 @@ export interface SubnetNeeds extends MachineRoutes, Pick<Claim, "virtualNetwork"
   isPoolGiven?: boolean;
   /** Prefix length of the subnet. */
   prefix: number;
-  /** The host routes of the member that enrols the node, which an explicitly set pool must not overlap. */
+  /**
+   * The routes of the machine that enrols this node. An explicitly configured subnet pool must not overlap
+   * them.
+   */
   memberRoutes?: readonly string[];
 }
 
@@ -93,7 +96,10 @@ export class Claims {
     return this.#sorted.map(({ claim }) => claim.cidr);
   }
 
-  /** Returns the id of a node whose claim wins over the first subnet of `nodeId`; undefined if there is none. */
+  /**
+   * Returns the id of a node whose subnet overlaps the first subnet of `nodeId` and wins that conflict.
+   * Undefined if there is none.
+   */
   rivalOf(nodeId: string): string | undefined {
     const claim = this.#claims.get(nodeId);
     return claim && this.#rivalOf(claim);

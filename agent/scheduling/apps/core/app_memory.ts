@@ -134,8 +134,8 @@ export class AppMemory {
   }
 
   /**
-   * Marks a step as running, subject to the concurrency limit {@linkcode MAX_STARTS_UNDER_WAY}. Returns false
-   * if the limit is reached or the step is already running.
+   * Marks a rollout step as running, subject to the concurrency limit {@linkcode MAX_STARTS_UNDER_WAY}.
+   * Returns false if the limit is reached or the step is already running.
    */
   takePaced(step: string, nowMs: number): boolean {
     for (const [other, untilMs] of this.#paced) if (untilMs <= nowMs) this.#paced.delete(other);

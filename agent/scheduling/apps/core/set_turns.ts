@@ -15,7 +15,7 @@ import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "
 
 /** A member of a stateful set during one evaluation. */
 interface MemberState {
-  /** The member's replicas that should be running. */
+  /** The replicas of this member of the stateful set that should be running. */
   wanted: readonly DesiredReplica[];
   /** The member's replicas that belong to other revisions. */
   obsolete: readonly ListedInstance[];

@@ -313,7 +313,7 @@ function withUsers(
   },
 ): InventoryVolume[] {
   return volumes.map((volume) => {
-    // Find users even for a deleted volume, because they can restore its backups.
+    // Look for other users even if the volume was deleted, because they can still restore its backups.
     const directories = managedDirectories.filter((each) =>
       each.volume === volume.name && !each.isOnFormerHome
     );

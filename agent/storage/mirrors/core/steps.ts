@@ -27,7 +27,7 @@ import { ASSUMED_BYTES, type MirrorSettings } from "./mirror_settings.ts";
 /** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
 export type Primary = Pick<Register, "holder" | "copyId">;
 
-/** Returns true if the register still names this node's copy as the primary. */
+/** Returns true if the volume's replicated state, `value`, still names this node's copy as the primary. */
 export function isPrimary({ holder, copyId }: Primary, value: Register | undefined): boolean {
   return value?.holder === holder && value.copyId === copyId;
 }

@@ -1,14 +1,16 @@
 /**
- * Leases of mirrored volumes. An expired lease stops the workloads of a primary that may have been replaced.
+ * Leases of mirrored volumes. When its lease expires, a primary stops its workloads, because another node may
+ * have replaced it.
  *
- * The primary renews a lease with a quorum read of the register. If the read still names this primary, any
- * takeover must commit after the read began. The primary may therefore serve for `leaseMs` from that time. A
- * new primary without an in-sync copy (`node lost`) waits longer than that after its takeover. The voters
- * need no timers, and clocks only need to run at about the same rate.
+ * The primary renews its lease by reading the volume's replicated state from a majority of the nodes that
+ * vote on it. If the state still names this primary, any takeover must commit after the read began. The
+ * primary may therefore serve for `leaseMs` from that time. A new primary without an in-sync copy (`node
+ * lost`) waits longer than that after its takeover. The voting nodes need no timers, and clocks only need to
+ * run at about the same rate.
  *
- * A heartbeat also renews the lease. It is a write that all in-sync mirrors have acknowledged. Only such a
- * mirror can take over, and it stops accepting the old primary's writes before it mounts the volume. So the
- * acknowledgement proves that no mirror had taken over when the write was sent.
+ * A heartbeat also renews the lease. A heartbeat is a write that all in-sync mirrors have acknowledged. Only
+ * such a mirror can take over, and it stops accepting the old primary's writes before it mounts the volume.
+ * So the acknowledgement proves that no mirror had taken over when the write was sent.
  *
  * @module
  */

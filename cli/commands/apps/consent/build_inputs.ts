@@ -85,8 +85,9 @@ export class BuildInputs implements AsyncDisposable {
   }
 
   /**
-   * Returns the build with the open inputs replaced by private paths. For root, the build contexts are
-   * bind-mounted at these paths. For other users, they are copied.
+   * Returns the build with each input that is already open replaced by a path in a private temporary
+   * directory. For root, the build contexts are bind-mounted at these paths. For other users, they are
+   * copied.
    */
   async stage(
     build: ImageBuild,

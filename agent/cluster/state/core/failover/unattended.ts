@@ -50,7 +50,10 @@ export class UnattendedWorkloads {
   readonly #agents = new Map<string, { nodeId: string; incarnation: bigint | undefined }>();
   /** For each replica, its last known node and address, and the time since which it has had them. */
   readonly #places = new Map<string, { nodeId: string; address: string; sinceMs: number }>();
-  /** Ids of the nodes for which an `ask-mirrors` effect is in flight. */
+  /**
+   * Ids of the unreachable nodes whose mirrors are currently being asked whether writes still arrive (the
+   * effect `ask-mirrors`).
+   */
   readonly #asked = new Set<string>();
   #pollMs = 0;
 
