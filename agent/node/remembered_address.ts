@@ -27,7 +27,7 @@ export async function readRememberedAddress(
   }
 }
 
-/** Stores the address for the next start. */
+/** Stores the node's network interface and IP address for the agent's next start. */
 export function rememberAddress(dataDir: string, { name, address }: InterfaceAddress): Promise<void> {
   return writeAtomically(`${dataDir}/${ADDRESS_FILE}`, `${JSON.stringify({ name, address })}\n`);
 }

@@ -379,7 +379,8 @@ export class Workload {
       ? this.container?.address
       : undefined;
     const isServing = health?.status !== "starting" ||
-      // During a move, the old instance keeps serving until the new one has a health result.
+      // An optional health check does not delay serving, except during a move. There, the old instance keeps
+      // serving until the new one has a health result.
       (this.healthIsOptional && this.probationMs === 0);
     return {
       id,

@@ -116,7 +116,7 @@ export class SocketTransport implements Transport {
       try {
         await this.#udp.send(packet, { transport: "udp", hostname: this.#hostFor(to), port: to.port });
       } catch {
-        // The error is only counted, because failure detection notices an unreachable peer.
+        // Only count the failed send. If the peer is unreachable, failure detection will notice.
         this.dropped++;
       }
     }

@@ -155,7 +155,7 @@ export async function deletedFiles(pids: readonly number[]): Promise<DeletedFile
         // very long.
         const stat = await statIfThere(path);
         if (stat === undefined || !stat.isFile || stat.nlink !== 0) continue;
-        const isInMemory = await statfs(path).then(({ type }) => MEMORY_MAGICS.includes(type), () => true); // fails if the file was closed meanwhile
+        const isInMemory = await statfs(path).then(({ type }) => MEMORY_MAGICS.includes(type), () => true); // statfs fails if the process has closed the file meanwhile
         found.set(`${stat.dev} ${stat.ino}`, { dev: stat.dev, blocks: stat.blocks, isInMemory });
       }
     } catch (error) {

@@ -80,9 +80,9 @@ export async function prepareSnapshot(
       { snapshotter, key: snapshotKey(id), parent: chainId, labels: { [SNAPSHOT_OWNER_LABEL]: id } },
       leaseId === undefined ? {} : inLease(leaseId),
     );
-    // Without overlayfs, the snapshot is a copy of the container image. That image could contain a file with
-    // the name that we use for a container's ext4 disk image. Delete such a file, so that untrusted content
-    // is never mounted as a file system.
+    // Without overlayfs, the snapshot is a plain copy of the container image. A malicious image could contain
+    // a file with the name that the agent uses for a container's ext4 disk. Delete such a file, so that it is
+    // never mounted as a file system.
     await context.ownDisks.deleteImage(mounts);
     return mounts;
   };

@@ -8,7 +8,7 @@ import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 export interface Endpoint {
   /** Base URL of the registry or mirror, without a trailing slash. */
   baseUrl: string;
-  /** Host whose credentials are used: the registry of the reference, or the mirror. */
+  /** Host whose credentials are used: the registry named in the image reference, or the registry mirror. */
   credentialsHost: string;
   isMirror: boolean;
   /** Whether the next endpoint in the list is the same host over plain HTTP. */

@@ -11,7 +11,7 @@ import { formatLogOwner } from "./log_owner.ts";
 export class LogLinks {
   readonly #dir: string;
   readonly #log: Log;
-  /** Names of the links by container id. */
+  /** File names of the symbolic links, by container id. */
   readonly #links = new Map<string, string>();
 
   constructor(dir: string, log: Log) {

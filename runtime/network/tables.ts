@@ -117,8 +117,8 @@ export class ManagedTable implements Table {
     const table = `${this.#nft.family} ${this.#nft.options.table}`;
     const replace = () => this.#run(replacement(table, { content: after, declarations: this.#sets }));
     this.#written = undefined;
-    // Applying only the differences fails if another program has changed the table. Then replace the whole
-    // table.
+    // Try to apply only the differences. That fails if another program has changed the nft table, in which
+    // case the whole table is replaced.
     if (before && canChange(before, after)) {
       await this.#run(difference(table, { before, after })).catch(replace);
     } else await replace();

@@ -16,7 +16,7 @@ export type MetricsHistory = Record<typeof FIELDS[number], readonly number[]>;
 
 interface History {
   values: Record<typeof FIELDS[number], number[]>;
-  /** Time of the last value, in minutes since the epoch. */
+  /** The minute to which the last entry in `values` belongs, counted since the epoch. */
   minute: number;
   /** Number of samples that are averaged in the last value. */
   count: number;

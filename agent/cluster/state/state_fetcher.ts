@@ -27,7 +27,10 @@ export interface StateFetcherOptions {
   log: Log;
 }
 
-/** Fetches the published states of other nodes and passes them to the core. */
+/**
+ * Fetches the published states of other nodes, and passes them to this node's cluster state machine
+ * (`ClusterCore`).
+ */
 export class StateFetcher {
   readonly #options: StateFetcherOptions;
   /** Ids of the witnesses that have not responded to a question yet. */

@@ -35,7 +35,10 @@ export interface StoredSubnet extends Claim {
   isChosen?: boolean;
   /** The pool that this node chose for its new cluster. Absent for the default pool. */
   pool?: string;
-  /** Whether the node chose its subnet without knowing the cluster's pool. */
+  /**
+   * Whether the node chose its subnet without knowing the address pool from which the cluster assigns
+   * subnets.
+   */
   isGuess?: boolean;
   /**
    * The node's previous subnets, which are still configured on the machine, and the reason why the node is

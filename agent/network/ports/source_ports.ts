@@ -23,7 +23,8 @@ export interface SourcePortsOptions {
  */
 export class SourcePorts {
   /**
-   * For each affected port, the addresses on which the proxy can listen (`free`) and cannot listen (`taken`).
+   * For each published port that an outgoing connection uses, the addresses on which the proxy can listen
+   * (`free`) and cannot listen (`taken`).
    */
   readonly #blocked = new Map<string, { free: string[]; taken: string[] }>();
 

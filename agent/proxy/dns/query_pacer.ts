@@ -22,8 +22,8 @@ const STEP_MS = 5;
  */
 export class QueryPacer {
   /**
-   * For each container, the time at which the bucket will be full again, in milliseconds. Full buckets are
-   * removed once a second.
+   * For each container, the time at which its token bucket will be full again, in milliseconds. Entries of
+   * full buckets are removed once a second.
    */
   readonly #fullAtMs = new Map<string, number>();
   #sweptMs = 0;

@@ -200,7 +200,10 @@ export class Http2Passthrough implements Connection, Watched {
     }
   }
 
-  /** Sends the proxy's own frames to the client. */
+  /**
+   * Sends the client the frames that the proxy generated itself, as opposed to frames forwarded from the
+   * workload.
+   */
   async #reply(): Promise<void> {
     const frames = this.#core.takeReplies();
     if (frames.length > 0) await this.#toClient(frames);

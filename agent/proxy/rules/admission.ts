@@ -22,8 +22,8 @@ export interface RuledRequest {
   /** Path and query as the client has sent them, one character per byte. */
   target: string;
   /**
-   * The client of the request, followed by any other addresses that the request might really come from, for
-   * example if forwarding headers could be forged. An allow list must admit all of them.
+   * The request's client, followed by any other addresses that the request might really come from, for
+   * example if its forwarding headers could be forged. An IP allowlist must admit all of them.
    */
   clients: readonly PossibleClient[];
   /**

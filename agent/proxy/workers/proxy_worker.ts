@@ -221,7 +221,7 @@ export class ProxyWorker {
     this.#relayedAddresses = table.workloads.map(({ address }) => address);
     this.#retainUpstreams();
     const failures = this.#relayListeners.apply(table);
-    this.#relays.apply(table); // This also notifies the relayed connections that wait for a new table.
+    this.#relays.apply(table); // this also wakes the relayed connections that are waiting for a new relay table
     return failures;
   }
 

@@ -62,8 +62,8 @@ interface Evicted {
 
 interface Search {
   /**
-   * Number of earlier revisions that each application keeps in each pass of the garbage collection; a prefix
-   * of {@linkcode SPARED}.
+   * For each pass of the garbage collection, the number of earlier revisions that every application keeps.
+   * These are the first entries of {@linkcode SPARED}.
    */
   passes: readonly number[];
   /** Application whose lock the caller holds. */

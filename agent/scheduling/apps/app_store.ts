@@ -406,8 +406,9 @@ export class AppStore
     // If a revision cannot be read, do not cache the result. An encrypted revision may become readable later,
     // and nothing would then invalidate the cache.
     const isComplete = !current.includes(undefined);
-    // Records arrive in any order, so use the newest known revision if the serving one is missing. Also add
-    // the revisions of replicas that still serve after another deploy interrupted their rolling update.
+    // The serving revision's record may not have reached this node yet. Use the newest known revision in that
+    // case. Also add the revisions of replicas that still serve because a later deployment interrupted their
+    // rolling update.
     current[0] ??= this.revision(name, this.summaries(name).at(0)?.key ?? "");
     for (const id of rollout?.phase === "done" ? [] : rollout?.addedIds ?? []) {
       const has = (revision?: AppRevision) =>

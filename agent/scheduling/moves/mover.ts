@@ -312,8 +312,9 @@ export class Mover {
   }
 
   /**
-   * Moves one workload, or one group, off a drained node. First waits for any concurrent move of the same
-   * group to finish. Never throws: a failure is yielded as "failed" steps.
+   * Moves one workload, or a group of workloads that share volumes, off a node that is being drained. First
+   * waits for any concurrent move of the same workloads. Never throws: a failure is yielded as "failed"
+   * steps.
    */
   async *#moveOff(nodeId: string, group: readonly Movable[], options: MoveOptions): AsyncGenerator<MoveStep> {
     // A workload that was stopped in the meantime needs no move.

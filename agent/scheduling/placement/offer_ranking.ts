@@ -69,11 +69,14 @@ export interface OfferRankingOptions {
 export const WEIGHT = {
   /** Weight of the score that the placement policy gives a node. */
   policy: 1_000,
-  /** Weight of the fraction of memory that stays free if this workload and all others use their limits. */
+  /**
+   * Weight of the fraction of the node's memory that would stay free if this workload and all others used
+   * their full memory limits.
+   */
   freeMemory: 4,
   /**
-   * Penalty for the fraction of the workload's memory limit that is not actually free on the node. It
-   * outweighs `freeMemory`, which is based on limits.
+   * Penalty for the fraction of the workload's memory limit that exceeds the node's actually free memory. It
+   * outweighs `freeMemory`, which is calculated from the workloads' limits instead of their use.
    */
   missingMemory: -8,
   /**

@@ -194,8 +194,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
     });
     return await all;
   } catch (cause) {
-    // Record which directories were too slow to back up while the workloads were paused. Do so for any kind
-    // of error, because another node may have reached its time limit first and aborted the backup.
+    // Record the directories whose backup did not finish quickly while the workloads were paused. Do so after
+    // any error, not only a timeout, because another node may have timed out first and aborted the backup.
     const slow = nowMs() - pausedAtMs > SHORT_PASS_MS ? [...unfinished] : [];
     paused.reject(cause);
     failed.abort(cause);

@@ -196,7 +196,8 @@ export class InPlaceRestores implements AsyncDisposable {
       await barrier();
       const replacement = { id, atMs, volumes: await replacements.stage(restores, { id, kept, signal }) };
       await barrier();
-      // Check the volumes again, because the other primaries may have taken hours to copy their data.
+      // Check again that the volumes can be replaced, because the other nodes in this restore may have taken
+      // hours to copy their data.
       await replacements.recheck(replacement, signal);
       await barrier();
       return { replacement, offers: await this.#offer(replacement) };

@@ -156,7 +156,8 @@ export class VolumeRepositories {
     const run = { ...key, files, signal };
     const isNew = (await Array.fromAsync(files.list("config", signal))).length === 0;
     if (isNew && other) {
-      // Mirrors the earlier backups, so that the next one is incremental.
+      // Copy the earlier backups from another node into the new repository, so that the next backup is
+      // incremental.
       const from = other.place.nodeId;
       await this.#mirror(first.nodeId, { repository: key.repository, from }, signal);
     } else if (isNew) await restic.run(["init"], run);

@@ -113,8 +113,8 @@ export class CopyFiles {
   }
 
   /**
-   * Returns what this node is missing in order to serve its existing copies, for example after a package
-   * upgrade. Returns undefined if nothing is missing.
+   * Returns which requirement this node lacks for serving its existing volume copies, for example after a
+   * package upgrade. Returns undefined if it lacks none.
    */
   async defect(): Promise<string | undefined> {
     return this.#files.size === 0 ? undefined : await this.#options.blocks.defect();
@@ -280,7 +280,7 @@ export function imageIn(dir: string): string {
   return `${dir}/image`;
 }
 
-/** Returns the error for a copy whose file is missing on this node. */
+/** Returns the error for a volume copy whose disk image file is missing on this node. */
 export function missingFile(id: string): RuntimeError {
   return new RuntimeError("not-found", `Cannot use copy "${id}": its file is missing`);
 }

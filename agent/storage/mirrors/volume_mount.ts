@@ -596,8 +596,8 @@ export class VolumeMount {
         signal,
       });
     } catch (error) {
-      // If this node's own disk is the cause, fail the mount instead of dropping the mirror, which could then
-      // no longer take over.
+      // If this node's own disk caused the error, fail the mount instead of blaming the mirror. A blamed
+      // mirror is marked as out of sync, and could then no longer take over the volume.
       if (!nodes.canStore(nodeId) || await ballast.isFull()) {
         throw this.#unavailable("the disk of its node is full or fails");
       }

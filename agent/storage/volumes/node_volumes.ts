@@ -407,7 +407,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }
     await copies.require(name);
     try {
-      // Mount the volume, because only a mount verifies that no mirror has newer data.
+      // Mount the volume, because mounting is the only operation that checks that no mirror has newer data.
       await mirrors?.open(name);
     } catch (error) {
       // `not-found` can mean that an interrupted earlier call has already set the disk image aside under the

@@ -161,7 +161,7 @@ export class Registers {
     }
   }
 
-  /** Stores and publishes the first value of a new volume's register. */
+  /** Stores and publishes the initial replicated state (register) of a new volume. */
   async create(value: Register): Promise<void> {
     await Promise.all([this.votes.learn(value), this.records.publish(value)]);
   }

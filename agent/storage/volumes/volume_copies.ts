@@ -30,7 +30,7 @@ import { withImage } from "./core/restore_steps.ts";
  * retry interval for local copies that could not be brought into line with that state.
  */
 const MAINTENANCE_MS = 2_000;
-/** Maximum number of registers that are read at once after the agent's start. */
+/** Maximum number of volumes whose replicated state is read concurrently after the agent starts. */
 const MAX_FIRST_READS = 32;
 /**
  * How long a node that votes on a volume's replicated state can be unreachable before another node replaces

@@ -219,7 +219,8 @@ async function replace(
 ): Promise<void> {
   if (!isPackage) return await execute({ kind: "executable", from: path, to, isRunning }, machine);
   const saved = `${dirname(path)}/${SAVED.package}`;
-  // If the rollback fails, keep the previous package for the next attempt.
+  // True while the previous package is being reinstalled, and after that has failed. The package file is then
+  // kept for the next attempt.
   let isRestoring = false;
   const restore = async () => {
     isRestoring = true;

@@ -11,8 +11,8 @@ import { createFuseFile, removeFuseFile } from "../path/fuse_file.ts";
 import { Monitor, MONITOR_OPTIONS } from "../qmp.ts";
 
 /**
- * File descriptors of the snapshot daemon's two overlay files: one for the saved old blocks, and one for the
- * writes of the journal replay.
+ * File descriptors of the snapshot daemon's two overlay files. One holds the old content of overwritten
+ * blocks. The other holds the writes from replaying the file system's journal.
  */
 const [OLD_FD, REPLAYED_FD] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
 /**

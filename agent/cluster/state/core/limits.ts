@@ -336,8 +336,8 @@ export const MAX_EXPRESSION_LENGTH = 256;
 /** Number of nodes that are asked for offers in the first round of a placement. */
 export const FIRST_ASKED = 5;
 /**
- * Maximum number of nodes that are asked for offers in one round of a placement. Rounds grow up to this size
- * as long as all asked nodes refuse.
+ * Maximum number of nodes that are asked at once whether they can run a workload. As long as all asked nodes
+ * refuse, each further round asks more nodes, up to this number.
  */
 export const MAX_ASKED = 32;
 /** Maximum number of nodes listed in a placement error; the others are only counted. */

@@ -91,7 +91,10 @@ export interface NodeView {
    * Cleared once a heartbeat has confirmed the node's state.
    */
   formerHash?: KnownState["hash"];
-  /** The node's contribution to the digest in the table's {@linkcode VersionSummary}. */
+  /**
+   * The number that this node's state adds to the digest of all nodes' states; see {@linkcode
+   * VersionSummary}.
+   */
   summand: number;
 }
 
@@ -102,7 +105,7 @@ export type Via = "event" | "owner" | "relay";
 export type Outcome =
   /** The update was applied. `ids` are the workloads that may have changed. */
   | { kind: "applied"; ids: ReadonlySet<string>; tombstones: readonly Tombstone[] }
-  /** Ignored, because this version or a later one is already known. */
+  /** The update was ignored, because this or a later version of the node's state is already known. */
   | { kind: "old" }
   /**
    * The update cannot be applied, because it is based on an unknown version or its hash does not match. The changes since version

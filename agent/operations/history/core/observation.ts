@@ -106,7 +106,7 @@ export interface ObservedRollout {
 export type Outcome =
   /** The container was started again on its node. */
   | "restarted"
-  /** The same container serves again. */
+  /** The replica serves requests again, without having been restarted. */
   | "recovered"
   /**
    * The replica now runs on another node. The suffix says where its data came from: it has none, a mirror, or

@@ -459,9 +459,9 @@ export class Forecast {
       );
       const blamed = register.voters.filter((voter) => !live.includes(voter)).map(({ nodeId }) => nodeId);
       for (const { nodeId } of live) {
-        // Skip nodes that only vote on the volume and have no in-sync copy. The death of such a node does not
-        // stop the workload, because heartbeat writes renew the lease for as long as all in-sync copies
-        // respond.
+        // Skip nodes that only vote on the volume's state and have no in-sync copy. Losing such a node does
+        // not stop the workload, because the workload's lease on the volume is renewed as long as all in-sync
+        // copies respond.
         if (!isInSyncOn(register, nodeId)) continue;
         predictions.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
       }

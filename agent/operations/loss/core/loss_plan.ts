@@ -34,7 +34,10 @@ export interface VolumePlan {
   atMs?: number;
   /** Whether the volume is restored from its offsite backup. */
   isOffsite?: boolean;
-  /** Name of the node that received the volume in a move that the lost node did not complete. */
+  /**
+   * Set if the lost node was moving the volume away and did not complete the move: the name of the node that
+   * received the volume.
+   */
   movedTo?: string;
   /** The mirror from which the volume is recovered. It becomes the volume's primary copy. */
   mirror?: MirrorCopy;

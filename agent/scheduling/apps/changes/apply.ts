@@ -229,7 +229,10 @@ export class ChangeApplier {
   }
 }
 
-/** Returns the record of a migration without the volumes left in Docker that a revision now has in the cluster. */
+/**
+ * Returns the record of a migration from Docker with an updated `leftVolumes`, the volumes that stayed in
+ * Docker. Volumes that the given revision mounts in the cluster are removed from it.
+ */
 function withoutMountedVolumes(migration: DockerMigration, { services }: AppRevision): DockerMigration {
   const mounted = services.flatMap(({ service }) => requestedVolumes(service!.template!));
   const left = Object.entries(migration.leftVolumes).filter(([name]) => !mounted.includes(name));

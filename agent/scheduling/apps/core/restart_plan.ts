@@ -116,7 +116,8 @@ export class RestartWatch {
       : { problem: `it is not ready after ${READY_MS / 60_000} minutes` };
     if (status === "completed") return {};
     if (status === "failed") return { problem: endOf(workload) };
-    // This node may still have the state from before the restart.
+    // The generation has not increased yet, so this node still sees the replica's state from before the
+    // restart.
     if (generation <= this.#options.generation) return pending;
     if (status === "stopped") return { problem: "it was stopped" };
     this.#firstRestarts ??= restarts;

@@ -109,8 +109,8 @@ export function atSources(
 }
 
 /**
- * Plans rolling updates in which each new replica reuses the capacity of an old replica that stopped before
- * it. Only the additional capacity that a new replica needs is bin-packed.
+ * Plans rolling updates in which each new replica reuses the CPU and memory of an old replica that stopped
+ * before it. Only what a new replica needs beyond that has to fit into the nodes' free capacity.
  */
 function planInTurns(
   replicas: readonly Successor[],

@@ -179,8 +179,8 @@ export class AppInventory {
         return false;
       }
       if (isNamedAfter(application, name)) return true;
-      // Do not count the volume as owned if its name starts with the name of another application. A Compose
-      // file can mount another application's volume without declaring it as external.
+      // A Compose file can mount another application's volume without declaring it as external. So a declared
+      // volume does not count as this application's if its name starts with another application's name.
       const namesake = ownerByName(name);
       const isOfNamesake = namesake !== name && store.isKnown(namesake);
       return claims.declaredVolumeIds.includes(id) && !isOfNamesake;

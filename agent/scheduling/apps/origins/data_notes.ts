@@ -116,8 +116,8 @@ function sharingWarning(service: Service): string[] {
 }
 
 /**
- * Returns a warning for each service that stays on its node, while this service mounts the same directory but
- * names a different node.
+ * Returns warnings if this service is pinned to one node, while other services that mount the same host
+ * directory stay on a different node. They would then no longer share that directory's files.
  */
 function partingWarnings(
   { name, template }: Service,

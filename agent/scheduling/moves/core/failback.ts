@@ -34,7 +34,9 @@ export interface GroupObservation {
   isCordoned: boolean;
   /** Whether the group left because of a planned shutdown of the home node. */
   isPlanned: boolean;
-  /** Whether the home node has no fault, and can reach the primary of the group's volumes. */
+  /**
+   * Whether the node to which the volumes would fail back has no fault, and can reach their current primary.
+   */
   isWell: boolean;
   /**
    * Whether the application's home node has in-sync copies of all mirrored volumes that would fail back to it

@@ -111,8 +111,8 @@ export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0):
   return (current) => {
     const own = { id: primary.copyId, nodeId: primary.holder, nodeName: current.holderName, isInSync: true };
     const next = withCopies(primary, () => [own])(current);
-    // Set `hasOldCopies`, so that the volume's record is kept after the volume is removed. A mirror that is
-    // down at that time can then still learn of the removal.
+    // Set `hasOldCopies`, so that the volume's replicated record is kept after the volume is removed. A
+    // mirror that was down during the removal then learns of it from that record.
     return next &&
       amend(primary, {
         sizeBytes: Math.max(imageBytes, growsByItself(current) ? 0 : current.mirroring?.sizeBytes ?? 0),
@@ -188,9 +188,10 @@ export function keepServing(primary: Primary, ids: readonly string[]): Update {
 }
 
 /**
- * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, and have
- * the version `from`. If that version shows that acknowledged writes were lost, the volume is reported as
- * restored. Rejected if there are fewer than `minCopies` such copies.
+ * Returns the update of a volume's replicated state that records the start of the mount `mountId`. The
+ * primary's copy and the mirrors `ids` must be identical, at the version `from`. If that version lacks
+ * acknowledged writes, the volume is reported as restored. The update is rejected if these copies are fewer
+ * than `minCopies`.
  */
 export function beginMount(
   primary: Primary,

@@ -1,6 +1,6 @@
 /**
- * Asks the cluster about a project's earlier deployments, for cases that the user's stored consent does not
- * settle.
+ * Asks the cluster about a project's earlier deployments. This is needed when the consent that the user has
+ * stored on this machine does not decide whether the project may access something.
  */
 
 import { Code, ConnectError } from "@connectrpc/connect";

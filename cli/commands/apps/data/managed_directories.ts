@@ -32,8 +32,8 @@ const POLL_MS = 500;
 type ConvertingDeployment = Deployment & { managedPlan: ManagedDirectoryPlan };
 
 /**
- * Stores root's consent on the node, so that the agent mounts the managed directories once the services have
- * their volumes, even if this command dies.
+ * Records on the node that root allows the application's managed directories. The agent then mounts them as
+ * soon as the services have their volumes, even if this command dies.
  */
 export async function consentToManage(managing: ConvertingDeployment): Promise<void> {
   const { managedPlan: { folders, sharedVolumes }, api, action } = managing;

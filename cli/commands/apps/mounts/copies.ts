@@ -48,7 +48,10 @@ export interface CopiedMount {
 /** The result of {@linkcode planCopies}. */
 export interface CopyPlan {
   readonly mounts: readonly CopiedMount[];
-  /** All file contents of the application, including the ones it had before this plan. */
+  /**
+   * The contents of all files that are copied for the application's mounts, including those that were
+   * collected before this plan.
+   */
   readonly contents: Content[];
 }
 

@@ -35,8 +35,8 @@ export interface Rollout {
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
   /**
-   * Whether the caller undoes the rollout if it can no longer follow it. Otherwise the rollout continues in
-   * the cluster.
+   * Whether the calling command undoes the rollout if it can no longer follow the rollout's progress.
+   * Otherwise the rollout continues in the cluster.
    */
   isUndone?: boolean;
   /** Further fields for `--json`. */

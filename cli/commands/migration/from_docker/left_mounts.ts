@@ -80,7 +80,10 @@ function heldMounts({ application, project, docker }: MigrationSource): HeldMoun
   );
 }
 
-/** Context for comparing a container's mount. `given` is what the Compose files mount at the same target. */
+/**
+ * Context for comparing a Docker container's mount with the Compose files. `given` is what the Compose files
+ * mount at the same path in the container.
+ */
 type Comparison = { given: Mount | undefined; move: UnplannedMove };
 
 function keepsPath(held: HeldMount & { source: string }, { given, move }: Comparison): boolean {

@@ -19,9 +19,8 @@ import { bucketOf, BUCKETS } from "./version_summary.ts";
  */
 const REPLY_BYTES = 1_100, ENTRY_BYTES = 36;
 /**
- * Each heartbeat also goes to one extra node, which changes every time. This is the number of positions in
- * the ring of nodes by which that receiver advances. It is a prime above `MAX_STATES`, so that every node
- * gets a turn.
+ * Each heartbeat also goes to one extra node. After each heartbeat, that extra receiver advances by this many
+ * positions in the ring of nodes. The number is a prime above `MAX_STATES`, so that every node gets a turn.
  */
 const STRIDE = 104_729;
 
