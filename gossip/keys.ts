@@ -21,7 +21,7 @@ export interface Rotation {
   ok: boolean;
   /** The last step of the key rotation that ran. */
   step: "install" | "use" | "remove";
-  /** Result of the last step that ran. */
+  /** Result of the last step of the key rotation that ran. */
   result: KeyResult;
 }
 

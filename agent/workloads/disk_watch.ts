@@ -255,7 +255,7 @@ export class DiskWatch implements AsyncDisposable {
       Math.max(intervalMs, SLOW_FACTOR * last.tookMs * (last.tookMs >= LONG_MS ? longCount : 1));
   }
 
-  /** Starts a measurement. A later poll handles its result. */
+  /** Starts measuring a workload's disk usage. A later poll handles the result. */
   #measure(id: string): void {
     const { steadyMs, setTimer } = this.#context.options;
     const measured = this.#measured.get(id)!;

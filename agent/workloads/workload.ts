@@ -81,7 +81,7 @@ export interface Hold extends Successor {
   leaderId: string;
   /**
    * Whether the workload is being handed over to the new node. If so, it no longer restarts here when the
-   * lease expires.
+   * move's lease expires.
    */
   isEnding?: boolean;
   /** Names of all volumes that move. */

@@ -35,7 +35,8 @@ export interface Deadline {
 
 /**
  * The times at which volume leases expire, by the id of the container or managed directory that uses the
- * volumes. Each id has at least one deadline, and is fenced at its earliest deadline.
+ * volumes. Each id has at least one deadline. At its earliest one, the watchdog ends its access to the
+ * volumes.
  */
 export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 

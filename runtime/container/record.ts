@@ -129,7 +129,7 @@ export function encodeLabels(
   return { labels: short, extensions: { [LONG_LABELS]: anyJson("hypercore.engine/Labels", long) } };
 }
 
-/** Returns all labels of a record, including the engine's own. */
+/** Returns all labels of a containerd container, including those that the engine has added for itself. */
 export function decodeLabels(container: Container): Record<string, string> {
   const long = container.extensions[LONG_LABELS];
   return { ...container.labels, ...(long === undefined ? {} : decodeJson(long)) as Record<string, string> };

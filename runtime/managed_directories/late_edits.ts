@@ -47,8 +47,8 @@ export function noteLastPass(target: Target): Promise<void> {
 }
 
 /**
- * Returns when the final pass that copied a host directory into the volume began on this node, in
- * milliseconds since the epoch. Returns undefined if {@linkcode noteLastPass} has recorded no such time.
+ * Returns when the last copying of a host directory into the volume began on this node, in milliseconds since
+ * the epoch. Returns undefined if {@linkcode noteLastPass} has recorded no such time.
  */
 export async function lastPassMs(target: Target): Promise<number | undefined> {
   return (await Deno.stat(markerOf(target)).catch(ignoreMissing))?.mtime?.getTime();

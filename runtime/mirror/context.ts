@@ -83,7 +83,10 @@ export async function run(
   throw new RuntimeError(isDiskFull(reason) ? "exhausted" : "failed", `Cannot run "${program}": ${reason}`);
 }
 
-/** Throws `invalid` unless the id of a copy can be part of a path and of QEMU's names. */
+/**
+ * Throws `invalid` unless the id of a volume copy is safe to use in file paths and in the names of QEMU
+ * objects.
+ */
 export function checkedId(id: string): string {
   if (/^[\w-]{1,64}$/.test(id)) return id;
   throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);

@@ -28,7 +28,7 @@ export interface HostWatchOptions {
    * damaged.
    */
   restoreLinks: () => Promise<string[]>;
-  /** Reports whether an event may have damaged what `restoreLinks` restores. */
+  /** Reports whether a network event may have damaged the containers' interfaces, addresses or routes. */
   harmsLinks: (event: LinkEvent) => boolean;
   /**
    * Returns whether containers have IPv6. While they do not, `ensure` is called whenever the machine gets a

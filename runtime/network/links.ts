@@ -286,7 +286,8 @@ export class VethLinks {
 }
 
 /**
- * Returns whether the host's end of a link is up, is not part of a bridge, and has its addresses and routes.
+ * Returns whether the host's end of a container's veth pair is up, is not part of a bridge, and has its
+ * addresses and routes.
  */
 function isIntact(
   { hostInterface, address, gateway }: VethLink,

@@ -63,7 +63,8 @@ export async function cdiChanges(names: readonly string[], dirs = CDI_DIRS): Pro
     if (spec === undefined) {
       throw new RuntimeError("precondition", `Cannot use device "${name}": this node has no such CDI device`);
     }
-    // The edits at the top level of a specification are applied only once, even if several of its devices are requested.
+    // The edits at the top level of a CDI specification are applied only once, even if several of its devices
+    // are requested.
     for (
       const each of [
         spec.containerEdits,

@@ -33,7 +33,10 @@ export interface StoredSubnet extends Claim {
    * subnet.
    */
   isChosen?: boolean;
-  /** The pool that this node chose for its new cluster. Absent for the default pool. */
+  /**
+   * The address range for node subnets that this node chose when it created the cluster. Absent if it uses
+   * the default range.
+   */
   pool?: string;
   /**
    * Whether the node chose its subnet without knowing the address pool from which the cluster assigns
@@ -109,7 +112,7 @@ export class OwnSubnet {
     });
   }
 
-  /** Stores the claim to an additional subnet. */
+  /** Stores that this node has claimed an additional subnet. */
   add({ cidr, sinceMs }: SubnetClaim): Promise<void> {
     return this.#store({ ...this.#stored, further: [...this.#stored.further ?? [], { cidr, sinceMs }] });
   }

@@ -33,8 +33,9 @@ export class UnconfirmedRecords {
   }
 
   /**
-   * Returns the unconfirmed items of the revoked node with this name or id, or of all revoked nodes if none
-   * is given. Quarantined items come first. Throws `not-found`.
+   * Returns the items that a revoked node wrote and that no administrator has confirmed yet. `node` is the
+   * node's name or id. Without it, returns the items of all revoked nodes. Quarantined items come first.
+   * Throws `not-found`.
    */
   list(node?: string): UnconfirmedItem[] {
     return (node === undefined ? this.#all() : this.#of(node)).map(({ item }) => item);

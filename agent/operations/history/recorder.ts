@@ -162,8 +162,8 @@ export class Recorder implements Disposable {
     const { store, askOthers } = this.#options;
     const nowMs = this.#options.nowMs();
     if (lateMs > TICK_MS) {
-      // The agent was frozen, so mark that time as unobserved. Its first view of the cluster afterwards is
-      // out of date.
+      // This tick is late because the agent was frozen, so mark that time as unobserved. Record nothing else
+      // in this tick, because the agent's view of the cluster is still out of date.
       store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
       return;
     }

@@ -608,9 +608,9 @@ export async function listMoves(
 }
 
 /**
- * Finishes a move whose source node was declared lost. With `isKept`, the volumes and the workload stay on
- * the local node, and `precondition` is thrown if that is impossible. Otherwise, the workload is removed and
- * the received copies are set aside.
+ * Finishes a workload's move to this node after the source node was declared lost. With `isKept`, the volumes
+ * and the workload stay on this node, and `precondition` is thrown if that is impossible. Otherwise, the
+ * workload is removed and the received volume copies are set aside.
  */
 export async function endMove(
   { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesOptions,

@@ -124,8 +124,8 @@ export class Http2Front implements Connection, Watched {
   }
 
   /**
-   * Connects to the workload that serves a host, in order to pass the whole connection through. Returns
-   * undefined if the workload does not speak HTTP/2. Throws {@linkcode HttpError}.
+   * Connects to the workload that serves a host name, in order to pass the client's whole HTTP/2 connection
+   * through to it. Returns undefined if the workload does not speak HTTP/2. Throws {@linkcode HttpError}.
    */
   async #passThrough(authority: Authority): Promise<Http2Passthrough | undefined> {
     const { conn, source, options: { context, client } } = this;

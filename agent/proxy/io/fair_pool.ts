@@ -136,7 +136,8 @@ const OTHER = { client: "workload", workload: "client" } as const;
 /** The pool slots of one client or one workload. */
 interface Holding {
   /**
-   * The slots, oldest first. A client's slots map to the workload, and a workload's slots map to the client.
+   * The pool slots, oldest first. For a client, each slot maps to the workload that it is used for. For a
+   * workload, each slot maps to the client that uses it.
    */
   slots: Map<PoolSlot, string>;
   /**

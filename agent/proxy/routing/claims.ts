@@ -23,7 +23,10 @@ export class Claims<Claim, Result> {
     return this.#results.get(name);
   }
 
-  /** Adds a claim to a name, ignoring case. Returns a function that withdraws the claim. */
+  /**
+   * Registers that a workload or service wants to serve a host name, ignoring case. Returns a function that
+   * withdraws this claim.
+   */
   add(name: string, claim: Claim): () => void {
     const key = name.toLowerCase();
     const claims = this.#claims.get(key) ?? [];

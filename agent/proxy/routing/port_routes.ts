@@ -76,8 +76,8 @@ export class PortRoutes {
   }
 
   /**
-   * Adds a target, and returns a function that removes the target again. Both take effect at the next
-   * {@linkcode settle}.
+   * Adds a workload or service to this port's routes, and returns a function that removes it again. Both take
+   * effect at the next {@linkcode settle}.
    */
   add(target: Target): () => void {
     const withdrawals = target instanceof ReplicaSet

@@ -42,7 +42,10 @@ const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
  * slow.
  */
 const STATE_CALLS = 5;
-/** Number of restarts after which a workload that has moved together with others counts as unhealthy. */
+/**
+ * Number of restarts after which a workload counts as unhealthy, if it has moved together with others that
+ * share its volumes.
+ */
 const MAX_GROUP_RESTARTS = 3;
 /**
  * Timeout of a call that stops a workload's instance on another node, in milliseconds. It is longer than any

@@ -34,8 +34,8 @@ const MAX_REASON_LENGTH = 512;
  */
 const SETTLE_MS = 10_000;
 /**
- * How long after the agent's start its records may be out of date, in milliseconds. During this time, they
- * may still show volumes on this home node that have failed over.
+ * How long after the agent's start its cluster records may be out of date, in milliseconds. During this time,
+ * the records may show that volumes are on this node although they have failed over to another one.
  */
 const STALE_MS = 60_000;
 

@@ -43,8 +43,9 @@ export function takeOverUnused(
 }
 
 /**
- * Returns the id of the node that should take over these idle volumes: the home node if possible, or else a
- * mirror from which the home node then fetches them. Returns undefined if no takeover is due.
+ * Returns the id of the node that should take over these unused volumes from their unreachable primary. That
+ * is the application's home node if possible, or else a mirror from which the home node then fetches them.
+ * Returns undefined if no takeover is due.
  */
 function successorOf(
   volumes: readonly string[],

@@ -37,7 +37,10 @@ export interface EvictionsOptions {
   log: Log;
 }
 
-/** Identifies the instance to stop. See the protobuf message `EvictRequest`. */
+/**
+ * Identifies an instance of a workload that is to be stopped in favor of an instance on another node. See the
+ * protobuf message `EvictRequest`.
+ */
 export interface Eviction extends StopOptions {
   id: string;
   generation: bigint;

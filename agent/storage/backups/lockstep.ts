@@ -83,7 +83,7 @@ export async function runInLockstep(
     ended.abort(
       new RuntimeError("canceled", "Cannot continue the backup or restore: another node has aborted it"),
     );
-    // Reads each stream to its end, which releases it.
+    // Read each participant's response stream to its end, so that the stream is released.
     for (const { answers } of participants) answers.next().catch(() => {});
   }
 }

@@ -95,7 +95,10 @@ export class EligibleNodes {
     this.#options = options;
   }
 
-  /** Records the present state of a group, and returns the group. */
+  /**
+   * Records the current members and nodes of a group of workloads that share mirrored volumes, and returns
+   * the group.
+   */
   describe(key: string, { members, nodeIds }: Pick<MirroredGroup, "members" | "nodeIds">): MirroredGroup {
     const describedMs = performance.now();
     for (const each of this.#groups.values()) {

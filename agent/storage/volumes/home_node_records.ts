@@ -130,7 +130,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the node with the managed directories of every application that has any, including lost nodes.
+   * For each application that has managed directories, returns the node on which they are. The result
+   * includes lost nodes.
    */
   all(): ManagingNode[] {
     return Array.from(

@@ -70,7 +70,8 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
   network: PeerNetwork;
   hasBackups: (volumeId: string) => boolean;
   /**
-   * Frees disk space. Called before this node's Paxos vote on a volume's register is written to a full disk.
+   * Frees disk space. Called if the disk is too full to store this node's Paxos vote on a volume's replicated
+   * state.
    */
   makeSpace: () => Promise<void>;
   log: Log;

@@ -170,9 +170,10 @@ export class Replacements {
   }
 
   /**
-   * Unmounts the volumes, whose workloads must have stopped, and returns their offers to switch to the
-   * restored data. Once another node may know the offers, only {@linkcode finish} makes the volumes usable
-   * again, even after an agent restart. Throws the errors of {@linkcode check}.
+   * Unmounts the volumes, whose workloads must have stopped. Returns an offer for each volume, which has what
+   * another node needs to switch the volume to the restored data. Once another node may have received the
+   * offers, only {@linkcode finish} makes the volumes usable again, even after an agent restart. Throws the
+   * errors of {@linkcode check}.
    */
   async offer(replacement: Replacement): Promise<Offer[]> {
     const { store, copies, nowMs } = this.#options;

@@ -117,7 +117,10 @@ export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
   };
 }
 
-/** Returns the identity claim in another node's published state; undefined if the state's signature was not verified. */
+/**
+ * Returns the identity that another node claims in its published state. Returns undefined if the state's
+ * signature was not verified.
+ */
 export function verifiedClaim(core: Pick<ClusterCore, "nodes">, nodeId: string): IdentityClaim | undefined {
   const node = core.nodes().find(({ id }) => id === nodeId);
   return node?.isVerified && node.header !== undefined ? stateClaim(nodeId, node.header) : undefined;

@@ -19,8 +19,8 @@ const MEBIBYTE = 1_048_576;
 const MAX_SHOWN = 100;
 
 /**
- * Returns the rules that a request violates regardless of the node. `running` returns the workloads that
- * count towards quotas.
+ * Returns the policy rules that a spawn request violates regardless of the node. `running` returns the
+ * workloads that count towards quotas.
  */
 export function requestFindings(
   policy: Policy,

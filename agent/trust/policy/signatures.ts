@@ -27,8 +27,8 @@ export function requiredKeys({ permissions }: Policy, image: string): Readonly<R
 }
 
 /**
- * Returns the signature rules for an image, from a policy and from the advisory policies attached to it,
- * which only report violations.
+ * Returns the signature rules for an image, from a policy and from the permissive policies that are evaluated
+ * in addition to it.
  */
 export function requiredSignatures(
   policy: Policy,

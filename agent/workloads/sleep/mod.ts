@@ -258,7 +258,8 @@ export class Sleeper implements WorkloadSleeper {
 
   #msUntilSleep({ workload, sinceMs, sessions }: Watch, use: WorkloadActivity): number {
     const { health, spec: { sleepAfterMs = 0 } } = workload;
-    // While a workload is not healthy, requests wait or go to other replicas, so their absence does not mean that it is idle.
+    // Keep an unhealthy or starting workload awake. Its requests wait or go to other replicas, so a lack of
+    // requests does not mean that it is idle.
     if (health !== undefined && health.status !== "healthy") return sleepAfterMs;
     const awakeMs = this.#context.options.steadyMs() - sinceMs;
     return msUntilSleep({ sleepAfterMs, use, sessions, awakeMs });

@@ -20,7 +20,7 @@ import { BUSY } from "./node_session.ts";
 const CHECK_INTERVAL_MS = 1_000;
 /** Number of health checks between progress messages about what the command is waiting for. */
 const REPORT_CHECKS = 15;
-/** Maximum number of blockers listed in a message. */
+/** Maximum number of cluster health problems that a message lists as reasons why the upgrade is waiting. */
 const MAX_SHOWN = 3;
 
 /**

@@ -49,7 +49,7 @@ interface Installation {
   isRunning: boolean;
 }
 
-/** A verified file, and its path for messages. */
+/** A verified executable or package to upgrade to. `shown` is its path for messages. */
 type NewFile = Candidate & { shown: string };
 
 /**

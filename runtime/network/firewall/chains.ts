@@ -41,7 +41,10 @@ export interface Rule {
   verdict: "accept" | "drop" | "return" | "unknown" | { kind: "jump" | "goto"; chain: string };
 }
 
-/** A chain of another program that filters the packets of a hook. */
+/**
+ * Another program's firewall chain that is attached to a netfilter hook, and so filters the packets that pass
+ * this hook.
+ */
 export interface BaseChain {
   /** The program that lists and changes this chain. */
   tool: "nft" | "iptables-nft" | "iptables-legacy";

@@ -116,7 +116,7 @@ export class Gate implements SleepGate {
     void this.#probe();
   }
 
-  /** Lets all packets pass. */
+  /** Marks the workload as awake, and lets all held and future packets pass. */
   open(): void {
     this.#enter({ kind: "awake" });
     this.#pass();

@@ -124,7 +124,10 @@ export class ChangeApplier {
     plan.warnings.push(...warnings);
   }
 
-  /** Writes the records of a change. The write of the application's record commits the change. */
+  /**
+   * Writes the cluster records for a change of an application. The change takes effect when the application's
+   * own record is written.
+   */
   async #store(
     { name, key, revision, contents, author, asked, directories, home, images, inherited }: Draft,
     { takeOver, addresses }: ChangeOptions & { addresses: string[] },

@@ -79,8 +79,8 @@ export class RollingUpdate {
   }
 
   /**
-   * Returns whether only this rolling update may stop an obsolete replica, because the replica has received
-   * requests during the update.
+   * Returns whether an obsolete replica must keep running until this rolling update stops it, because the
+   * replica has received requests during the update.
    */
   keeps({ workload }: ListedInstance): boolean {
     const { id } = workload;

@@ -217,8 +217,8 @@ export class LeftVolumes {
   }
 
   /**
-   * Returns whether a workload on the volume's primary mounts the volume, or is a replica in one of these
-   * slots. If that node is unreachable, stopped workloads do not count.
+   * Returns whether a workload on the volume's primary mounts the volume, or is one of the replicas that
+   * `slotIds` identifies. If that node is unreachable, stopped workloads do not count.
    */
   #isUsed({ name, holder }: Register, slotIds: readonly string[]): boolean {
     const { core } = this.options;

@@ -75,8 +75,8 @@ export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: GroupObservation): s
   if (seen.isCordoned) return "the home node is no longer cordoned";
   if (!seen.isWell) return "both nodes are healthy";
   if (seen.isIdle) return "it runs, with a restart policy";
-  // Wait for in-sync copies only if the group has been on this home node before. On a new home node, the move
-  // itself creates the copies, or reports why it cannot.
+  // Wait for the home node's copies to be in sync only if the services have run on this home node before. On
+  // a new home node, the move itself creates the copies, or reports why it cannot.
   if (!seen.isInSync && arrivedAtMs > 0) return "the home node's copy is in sync";
 }
 

@@ -62,7 +62,8 @@ export class DuplicateStopGuard {
   }
 
   /**
-   * Returns the state of the local instance, as reported to another node that wants to stop its own instance.
+   * Returns the state of this node's instance of a workload, as reported to another node that wants to stop
+   * its own instance of that workload.
    */
   presenceOf(id: string): Presence {
     return this.#asking.has(id) ? "leaving" : this.#local(id);

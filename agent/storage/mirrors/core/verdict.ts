@@ -10,8 +10,9 @@ import { isSingleImage, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /**
- * How long a witness keeps a verdict that blames the primary, in milliseconds. The verdict is kept because
- * even a bad link works at times, and a new measurement could then clear the primary by chance.
+ * How long a third node (the witness) keeps its verdict that a volume's primary is at fault for stalled
+ * writes, in milliseconds. The verdict is kept because even a bad link works at times, and a new measurement
+ * could then clear the primary by chance.
  */
 export const KEEP_VERDICT_MS = 30_000;
 /**

@@ -44,9 +44,9 @@ export async function loadProject(
 }
 
 /**
- * Adds to a project what the cluster knows about its application, and chooses between bind mounts and copies.
- * First waits for earlier commands that deploy the same application. Connects to the agent unless `api` is
- * given.
+ * Prepares the deployment of a project: fetches what the cluster knows about its application, and chooses
+ * between bind mounts and copies. First waits for earlier commands that deploy the same application. Connects
+ * to the agent unless `api` is given.
  */
 export async function deploymentOf(
   loaded: LoadedProject,

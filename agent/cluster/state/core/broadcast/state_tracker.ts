@@ -378,7 +378,7 @@ interface Need {
   failures: number;
   /** Start time of the fetch; undefined while it is pending. */
   sinceMs?: number;
-  /** Whether the state was requested again during the running fetch. */
+  /** Whether another fetch of the node's state was requested while this fetch was running. */
   again: boolean;
 }
 

@@ -251,8 +251,8 @@ export class Rescheduler {
     this.#underWay--;
     const { nowMs } = result;
     if (result.ok) {
-      // Give the new instance's state time to arrive. If it does not arrive, the workload is rescheduled
-      // again.
+      // Wait for the node that has started the workload to publish the new instance. If the instance does not
+      // appear in time, the workload is rescheduled again.
       each.failures = 0;
       each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
     } else if (result.isContended) {

@@ -194,7 +194,10 @@ export class RoutePlan {
     this.#outdate(applicationGroup(application));
   }
 
-  /** Re-evaluates all marked workloads. Reports whether any route, outage, published port or service has changed. */
+  /**
+   * Recomputes the routes of the workloads that have changed since the last call. Reports whether any route,
+   * outage, published port or service has changed.
+   */
   update(): boolean {
     for (const id of this.#touched) {
       const before = this.#plans.get(id) ?? NOTHING;
