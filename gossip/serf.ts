@@ -125,7 +125,7 @@ export class Serf implements AsyncDisposable {
     if (components.metrics) registerMetrics(components.metrics, this.#core, components.transport);
   }
 
-  /** Starts listening and probing. */
+  /** Starts listening for gossip, and probing the other members. */
   start(): void {
     this.#driver.start();
   }

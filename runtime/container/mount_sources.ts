@@ -80,9 +80,9 @@ export async function replacedMounts(
     node: readMountTable(),
     task,
   });
-  // A mount whose source was changed for the container's next start is reported as if the old source had been
-  // deleted and had no files. Such a report needs no confirmation, which is right because root chose the new
-  // source.
+  // If a mount's source was changed for the container's next start, report the mount as if its old source had
+  // been deleted and had no files. Such a report needs no confirmation, which is right because root chose the
+  // new source.
   const relinked = { cause: "deleted", location: "", hasFiles: false } as const;
   return [
     ...replaced,

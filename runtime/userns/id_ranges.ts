@@ -80,7 +80,7 @@ export class IdRanges {
     );
   }
 
-  /** Records a range that an earlier agent process assigned to a container. */
+  /** Records a range of host user ids that an earlier agent process has assigned to a container. */
   adopt(containerId: string, { firstHostId, group }: { firstHostId: number; group?: string }): void {
     this.#add(containerId, { index: (firstHostId - FIRST_HOST_ID) / IDS_PER_CONTAINER, group });
   }

@@ -40,8 +40,8 @@ export class LateWork {
   }
 
   /**
-   * Whether {@linkcode MAX_LATE_TASKS} tasks are already running in the background. Further work then has no
-   * deadline.
+   * Whether {@linkcode MAX_LATE_TASKS} tasks are already running in the background. Further work is then
+   * awaited to its end, regardless of its deadline.
    */
   get isFull(): boolean {
     return this.#tasks.size >= MAX_LATE_TASKS;

@@ -424,7 +424,8 @@ export class Placer {
     const { nodeId, local, membership, network, random, policies } = this.#options;
     const isAlone = all.length === 1 && all[0].id === nodeId;
     const candidates = options.to === undefined ? all : all.filter(({ id }) => id === options.to);
-    // If this node is the only candidate, it evaluates the policy at admission.
+    // If this node is the only candidate, skip the policy here. It is evaluated anyway when the node admits
+    // the workload.
     const judged = isAlone ? { request } : await policies.judge(request, { id: options.id });
     const context = { nodeId, local, membership, network, random };
     return new Round(context, judged, { ...options, candidates, isAlone });

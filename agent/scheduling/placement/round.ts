@@ -407,8 +407,8 @@ export class GroupCapacity {
   }
 
   /**
-   * Returns the next node to try, like {@linkcode Round.next}, but only a node that would also accept the
-   * other group members.
+   * Returns the next node to try, like {@linkcode Round.next}, but prefers a node that would also accept the
+   * other workloads that must run on the same node.
    */
   async next(): Promise<string> {
     const round = this.#round;

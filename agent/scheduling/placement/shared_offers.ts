@@ -1,9 +1,10 @@
 import type { Offer } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /**
- * The offers that nodes have made for identical replicas that one node is placing at the same time. Each
- * replica asks only the nodes that are missing. Otherwise each replica would gossip its own query, and every
- * node would make an offer for each. The chosen node still checks the replica when it starts.
+ * Shares the nodes' offers to run a replica among identical replicas that this node is placing at the same
+ * time. Each replica then asks only the nodes whose offer is still missing. Otherwise each replica would
+ * gossip its own query, and every node would answer each one. The chosen node still checks the replica when
+ * it starts.
  */
 export class SharedOffers {
   /**

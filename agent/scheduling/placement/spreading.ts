@@ -159,8 +159,9 @@ export class Spreading {
    */
   #siblings(application: string, id: string): { ids: string[]; rest: string[] } {
     const { apps, core } = this.#options;
-    // Find the replica's service by looking for its id in the revisions. The revision named in its request
-    // would not do: a replica keeps that when the service is scaled, so it may not list the current replicas.
+    // Find the replica's service by looking for the replica's id in all revisions. The revision named in its
+    // spawn request may not list the current replicas, because a replica keeps that request when the service
+    // is scaled.
     const isOwn = ({ replicaIds }: ServiceRelease) => replicaIds.includes(id);
     const releases = apps.revisions(application).find(({ value }) => value.services.some(isOwn))?.value
       .services;

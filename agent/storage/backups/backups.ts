@@ -476,7 +476,7 @@ export class BackupSchedule {
     this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
   }
 
-  /** Removes a workload from the schedule, so that the next poll adds it again with a new due time. */
+  /** Removes a workload from the backup schedule, so that the next poll adds it again with a new due time. */
   forget(id: string): void {
     this.#next.delete(id);
   }

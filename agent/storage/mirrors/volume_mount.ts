@@ -292,8 +292,8 @@ export class VolumeMount {
 
   /**
    * Checks the replication of writes, and continues without the mirrors that have failed. Returns the state
-   * that it found, or undefined if the volume is not mounted. Throws if writes are still blocked, unless a
-   * witness has said that they should wait.
+   * that it found, or undefined if the volume is not mounted. Throws if writes are still blocked, unless
+   * another node that was asked about the fault has said that they should wait.
    */
   async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
@@ -474,8 +474,8 @@ export class VolumeMount {
   }
 
   /**
-   * Asks the witnesses whether this node may drop its unresponsive mirrors. Throws `unavailable` if no
-   * witness responds.
+   * Asks other nodes (the witnesses) whether this node may drop its unresponsive mirrors. Throws
+   * `unavailable` if none of them responds.
    */
   async #mayDropMirrors({ needsGrace }: { needsGrace: boolean }): Promise<boolean> {
     const suspicion = this.#suspicion ??= new StallVerdicts();

@@ -141,8 +141,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Returns whether the outcome of a move is known without asking its sender `from`, because the sender is no
-   * longer the primary of one of the volumes. {@linkcode accept} then changes no register.
+   * Returns whether the outcome of a move is known without asking the sending node `from`. That is so if that
+   * node is no longer the primary of one of the volumes. {@linkcode accept} then leaves the volumes'
+   * replicated state unchanged.
    */
   async areDecided(names: readonly string[], from: string): Promise<boolean> {
     const { store, taken, copies } = this.#options;

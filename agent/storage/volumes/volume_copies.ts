@@ -422,8 +422,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Makes this node's copy of a volume usable, or throws why it cannot be mounted. If the copy was released
-   * for a move to another node, takes it back. The caller must hold the lock for the volume's name.
+   * Makes this node's copy of a volume usable, or throws an error that says why it cannot be mounted. If the
+   * copy was released for a move to another node and `takesBack` is set, aborts that move. The caller must
+   * hold the lock for the volume's name.
    */
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
     const { store } = this.#options;

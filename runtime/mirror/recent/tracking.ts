@@ -76,8 +76,8 @@ export class WriteTracking {
 }
 
 /**
- * Runs `pass`, which makes a mirror identical to the unmounted local copy, over as few blocks as possible.
- * `own` has the blocks that the local copy received last while it was a mirror itself.
+ * Runs `pass`, which makes a mirror identical to the unmounted local copy, and limits it to as few blocks as
+ * possible. `own` lists the blocks that the local copy received last while it was a mirror itself.
  *
  * If the last received blocks of both copies are known, only these blocks are compared. Otherwise all data is
  * compared, and {@linkcode PeerError} is thrown if that takes longer than `fullPassMs`.

@@ -69,8 +69,8 @@ export class QemuSnapshot implements Snapshot {
   }
 
   /**
-   * Does the slow part of taking the snapshot while the workload runs. No other snapshot may occupy this
-   * snapshot's slot.
+   * Does the slow part of taking the snapshot while the workload runs. No other snapshot may be using this
+   * snapshot's `slot` in the volume's daemon.
    */
   async prepare(signal: AbortSignal): Promise<void> {
     await this.#step(async (signal) => {

@@ -7,7 +7,7 @@ import { FORMATS } from "../../../../runtime/lib/formats.ts";
 export const HANDSHAKE_VERSION = FORMATS.protocol;
 /** Length of a message header, in bytes: 1 for the type, and 2 for the length of the body (big-endian). */
 export const HEADER_BYTES = 3;
-/** Maximum length of a message body without a proof of identity, in bytes. */
+/** Maximum length of the body of a handshake message that contains no proof of identity, in bytes. */
 export const MAX_BODY_BYTES = 256;
 /**
  * Maximum length of a message body with a proof of identity, in bytes. The proof contains all key rotations

@@ -109,7 +109,7 @@ export class AddressCore {
   #isLeftOver = false;
   #renewal = { atMs: -Infinity, lifetimeS: 0 };
   #announcement = { dueMs: 0, intervalMs: TICK_MS };
-  /** Ids of the other live nodes that claimed to own the address at the last tick. */
+  /** Ids of the other live nodes that claimed to own the floating address at the last tick. */
   #rivals = "";
   #watch: Watch | undefined;
   #stranger: { mac: string; untilMs: number } | undefined;

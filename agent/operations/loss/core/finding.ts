@@ -33,7 +33,7 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   summary?: { text: string; remedy: string };
 }
 
-/** The fields that identify a finding for as long as its problem lasts. */
+/** The fields that identify a finding (a result of the cluster check) for as long as its problem lasts. */
 export type Identity = Pick<Finding, "topic" | "subject" | "aspect">;
 
 export function identityOf({ topic, subject, aspect = "" }: Identity): string {

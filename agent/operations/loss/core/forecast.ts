@@ -60,7 +60,7 @@ export interface Blocker {
    */
   reasonNow?: string;
   remedy: string;
-  /** Ids of the nodes whose failure would cause this blocker. */
+  /** Ids of the nodes whose failure would keep the workload from failing over for this reason. */
   blamed?: readonly string[];
 }
 

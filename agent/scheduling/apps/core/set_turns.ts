@@ -105,8 +105,8 @@ export class SetTurns {
     const down = member.wanted.filter(({ id }) =>
       instances.has(id) ? !this.#isUp(instances.get(id)!) : !hasOld
     );
-    // Use `filter` instead of `some` to evaluate every replica, because `memory` drops observations that are
-    // not repeated.
+    // Use `filter` instead of `some`, so that all replicas are evaluated. `memory` forgets how long a replica
+    // has been down unless it is asked on each evaluation.
     return down.filter((replica) => {
       const condition = `down ${replica.id} ${instances.has(replica.id)} ${member.obsolete.length}`;
       return !memory.hasHeld(condition, this.#waitMs(replica, member), nowMs);

@@ -1,7 +1,7 @@
 /**
- * Keeps clients with tokens out of managed directories, and out of the project directories whose files root
+ * Keeps clients with API tokens from mounting managed directories, and project directories whose files root
  * runs. Paths are compared as text, regardless of their node, unless root's deployment has tied them to the
- * home node. See docs/trust.md.
+ * application's home node. See docs/trust.md.
  */
 
 import { posix } from "node:path";

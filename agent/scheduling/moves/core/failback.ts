@@ -32,7 +32,7 @@ export interface GroupObservation {
    */
   isMovedAway: boolean;
   isCordoned: boolean;
-  /** Whether the group left because of a planned shutdown of the home node. */
+  /** Whether the replicas and volumes left their home node because of a planned shutdown of that node. */
   isPlanned: boolean;
   /**
    * Whether the node to which the volumes would fail back has no fault, and can reach their current primary.

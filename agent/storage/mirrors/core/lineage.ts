@@ -48,8 +48,8 @@ export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): 
 }
 
 /**
- * Returns whether the register proves that a copy lacks acknowledged writes, even if it lists that copy as in
- * sync.
+ * Returns whether the volume's replicated state `value` proves that a copy with the version `stamp` lacks
+ * acknowledged writes. That is possible even if the state lists the copy as in sync.
  */
 export function isOutdated(stamp: Stamp | undefined, value: Register): boolean {
   if (stamp?.isIncomplete || hasDiverged(stamp, value)) return true;

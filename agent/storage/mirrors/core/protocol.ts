@@ -255,9 +255,10 @@ function* reconcile(
 }
 
 /**
- * Copies the primary's unmounted data to more mirrors until there are `minCopies` copies, using existing
- * mirrors first and then new ones. Returns the ids of all equal mirrors, including those in `equal`. The
- * result is too short if no more copies are possible now.
+ * Copies the data of the primary's unmounted volume to more mirrors, until there are `minCopies` copies. Uses
+ * existing mirrors first, and then new ones. Returns the ids of all mirrors that now have the same data as
+ * the primary, including those in `equal`. The list is shorter than needed if no more copies are possible
+ * now.
  */
 function* replenish(
   value: Register,

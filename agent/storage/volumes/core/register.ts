@@ -285,8 +285,8 @@ export interface Vote {
  */
 export interface VoteRequest {
   /**
-   * A value that is known to be chosen. A voter that is behind adopts it, so a new voter needs no other
-   * preparation.
+   * A state of the volume that is known to be chosen. A voting node that is behind adopts it, so a node that
+   * newly joins the vote needs no other preparation.
    */
   base: Register;
   ballot?: Ballot;

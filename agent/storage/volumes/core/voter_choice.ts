@@ -1,8 +1,8 @@
 import type { Voter } from "./register.ts";
 
 /**
- * The possible numbers of voters of a register, largest first. They are odd, because an even number would
- * tolerate no more failures.
+ * The possible numbers of nodes that vote on a volume's state, largest first. They are odd, because an even
+ * number would tolerate no more failures than the odd number below it.
  */
 const SIZES = [5, 3, 1];
 

@@ -53,8 +53,9 @@ export async function runCleanupProcess(path: string, recovering: Recovering): P
 }
 
 /**
- * If the journal at `path` concerns this application, waits for its command to exit and tries once to undo
- * the remaining changes. Throws {@linkcode CommandError} if that fails.
+ * Waits for an earlier deployment of this application, if the journal at `path` records one. Once that
+ * command has exited, tries once to undo the changes that it has left behind. Throws {@linkcode CommandError}
+ * if that fails.
  */
 export async function awaitJournal(
   path: string,

@@ -137,8 +137,8 @@ function migratingProject(plan: MigrationContext): MigratingProject {
 }
 
 /**
- * Returns a deployment that knows about the managed directories and shared volumes of the projects that
- * migrate before it (`earlier`). The cluster will report these only once the earlier plans have run.
+ * Returns a copy of `deployment` that also knows the managed directories and shared volumes of the projects
+ * that are migrated before it (`earlier`). The cluster reports these only once the earlier plans have run.
  */
 function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
   const { known } = deployment;

@@ -61,7 +61,10 @@ export class NetworkPlan {
     this.#isChanged ||= this.#neighbors().some((member) => member.application === application);
   }
 
-  /** Re-evaluates all marked workloads. Reports whether the result of {@linkcode list} has changed. */
+  /**
+   * Re-evaluates the workloads that were marked as changed. Reports whether the result of {@linkcode list}
+   * has changed.
+   */
   update(): boolean {
     for (const id of this.#touched) {
       const before = this.#members.get(id);
