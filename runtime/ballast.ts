@@ -217,7 +217,7 @@ export class Ballast implements AsyncDisposable {
     const isPresent = (sizeOf(path) ?? 0) === bytes;
     const { bavail, bsize } = await statfs(this.#dataDir);
     if (!isPresent && bavail * bsize <= this.#reserveBytes + 2 * bytes) return;
-    this.#lacksLargeFile = false; // Do not try again even if the allocation fails, because a retry would fail too.
+    this.#lacksLargeFile = false; // Clear the flag before allocating the file, so that a failed allocation is not retried. A retry would fail too.
     if (isPresent) return;
     if (bytes === 0) return await release([path]);
     await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });

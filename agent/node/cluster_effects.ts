@@ -216,8 +216,8 @@ export class ClusterEffects {
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
-      // Of workloads that share volumes, the first takes over all those volumes under a lock. The others then
-      // start on the same node concurrently.
+      // If several workloads share volumes, the first one to be rescheduled takes over all those volumes
+      // while it holds a lock. The others then start concurrently on the same node.
       if (key !== id) {
         turn = await waitForLock(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
         if (this.#hasFailedOver(key, effect)) {

@@ -60,8 +60,8 @@ export function asUser(bytes: Uint8Array, start = 0, end = bytes.length): Uint8A
 }
 
 /**
- * Serf's three broadcast queues, in order of priority: intents, queries, user events. They contain memberlist user messages; see
- * {@linkcode asUser}.
+ * Serf's three broadcast queues, in order of priority: announcements of joins and leaves (intents), queries,
+ * and user events. They contain memberlist user messages; see {@linkcode asUser}.
  */
 export class Broadcasts {
   readonly #config: SerfConfig;

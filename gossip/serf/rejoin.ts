@@ -41,7 +41,10 @@ export class RejoinAddresses {
     return this.#addresses.size;
   }
 
-  /** Adds an address as the newest; evicts the oldest if full. */
+  /**
+   * Remembers a member's address as the most recent one. If that exceeds the limit, forgets the oldest
+   * address.
+   */
   remember(address: Address): void {
     const key = address.endpoint.toString();
     this.#addresses.delete(key);

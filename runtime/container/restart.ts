@@ -179,7 +179,7 @@ class Restart {
     this.#runtime = await runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
   }
 
-  /** Deletes the previous task. */
+  /** Ends and deletes the container's previous containerd task. */
   async #clear(process: Process | undefined, signal: AbortSignal): Promise<void> {
     const { id } = this.#container;
     const { stopSignal } = this.#record;

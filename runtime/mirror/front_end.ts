@@ -187,7 +187,10 @@ export class FrontEnd {
     await this.#setMode({ ...mode, canTrim: false });
   }
 
-  /** Probes the daemon if that is due, and kills it if it is stopped or hangs. Never throws. */
+  /**
+   * Checks that the front-end QEMU daemon still responds, if a check is due. Kills the daemon if it is
+   * stopped or hangs. Never throws.
+   */
   async supervise(signal: AbortSignal): Promise<void> {
     if (performance.now() < this.#probeAtMs) return;
     const isFirst = this.#probeAtMs === 0;

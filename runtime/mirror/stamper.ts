@@ -72,8 +72,9 @@ export class Stamper {
    * Writes the first version stamps of a new mount and starts the mirrors' dirty bitmaps, before anything
    * else is written.
    *
-   * The stamp's counter is increased twice. In-sync copies can differ by one count, so only a lead of two
-   * proves that a copy has writes of this mount which a copy from the previous mount lacks.
+   * The stamp's counter is increased twice, because the counters of in-sync copies can already differ by one.
+   * Only a lead of two proves that a copy has writes from this mount, which a copy from the previous mount
+   * lacks.
    */
   async begin(
     mount: MountIdentity | undefined,

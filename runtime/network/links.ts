@@ -128,7 +128,7 @@ export class VethLinks {
     await this.#ip(action, { before, commands, netnsPath, signal });
   }
 
-  /** Sets the kernel parameters of the host's end of a link. */
+  /** Sets the kernel parameters (sysctls) of the host's end of a container's veth pair. */
   async configure({ hostInterface }: VethLink): Promise<void> {
     for (const [name, value] of vethSettings(hostInterface, this)) await this.#writeSysctl(name, value);
   }

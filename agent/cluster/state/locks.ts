@@ -92,7 +92,8 @@ export class Locks {
     const request = { key, token: crypto.randomUUID(), holder, leaseMs: LEASE_MS, nodeId: "" };
     const answer = await this.#ask(request, options);
     if (!answer.granted) return { kind: "held", holder: answer.holder };
-    // One request at a time, because a renewal after the release would acquire the lock again.
+    // Send one request at a time to the lock manager, because a renewal that arrives after the release would
+    // acquire the lock again.
     const requests = new Mutex();
     const send = (fields: Partial<LockRequest> = {}) => {
       return requests.runExclusive(() => this.#ask({ ...request, ...fields }, { without: options.without }));

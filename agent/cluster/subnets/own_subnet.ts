@@ -117,7 +117,10 @@ export class OwnSubnet {
     return this.#store({ ...this.#stored, further: [...this.#stored.further ?? [], { cidr, sinceMs }] });
   }
 
-  /** Sets the time of this node's claims to now, so that they lose against all existing claims. */
+  /**
+   * Sets the time at which this node has claimed its subnets to now. If another node has already claimed an
+   * overlapping subnet, that node then wins.
+   */
   renew(): Promise<void> {
     const sinceMs = Date.now();
     const further = this.#stored.further?.map(({ cidr }) => ({ cidr, sinceMs }));

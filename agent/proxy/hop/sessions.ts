@@ -115,7 +115,7 @@ export function keyOfPeer({ node, hostname, port }: PeerUpstream): string {
   return `peer ${node} ${hostname} ${port}`;
 }
 
-/** The sessions with one node. */
+/** The multiplexed connections (sessions) to one other node's proxy. */
 class Peer {
   readonly #sessions = new Set<KeptSession>();
   #dialling?: Promise<KeptSession>;

@@ -69,7 +69,7 @@ export class Predecessors {
     return results.filter((result) => result !== undefined);
   }
 
-  /** Tells the predecessors to close the ports. Resolves once they accept no more requests. */
+  /** Tells the older proxy processes to close their ports. Resolves once they accept no more requests. */
   async retire(): Promise<void> {
     for (const { child } of this.#processes) child.forgetKind();
     // The older proxy processes normally exit by themselves. The deadline stops one that does not, for

@@ -59,7 +59,7 @@ export interface WaitOptions {
 export class Wait {
   readonly #startedMs = performance.now();
   readonly #slots: PoolSlot[] = [];
-  /** How long after `#startedMs` the request makes the last attempt, in milliseconds. */
+  /** Time from `#startedMs` until the last attempt to deliver the request, in milliseconds. */
   #patienceMs = 0;
   #failures = 0;
   #drops = 0;

@@ -215,7 +215,10 @@ export class Scheduler implements Disposable {
     return last?.isStarting && !this.#isLost(last) ? "the previous run is still being started" : "";
   }
 
-  /** Reports whether the start of a run was interrupted, because the agent that was starting it has failed or restarted. */
+  /**
+   * Reports whether the start of a scheduled job's run was interrupted, because the agent that was starting
+   * it has failed or restarted.
+   */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
     const { core, nodeId: selfId } = this.#options;
     // If the record says that this node is starting a run, its agent must have restarted in the middle of

@@ -331,8 +331,8 @@ export class Placer {
         if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
         await use?.undo();
         if (round.isAlone || (isFinal(error) && !await round.onlyWithImage(error))) throw error;
-        // An offer neither reserves resources nor guarantees that the image can be pulled, so these failures do not reduce the
-        // node's reputation.
+        // A node that agrees to run a workload neither reserves resources nor guarantees that it can pull the
+        // image. These failures therefore do not reduce the node's reputation.
         const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);
         if (!isExcused) this.#options.beacon.note(nodeId, "spawn-broken");
         round.failed(nodeId, error);

@@ -524,7 +524,10 @@ export class LostPlaces {
     this.#options = options;
   }
 
-  /** Returns the names of the volumes that have lost a node with their backups since the last call. */
+  /**
+   * Returns the names of this node's volumes for which a node that stored their backups was lost since the
+   * last call.
+   */
   take(): string[] {
     const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#options;
     const isHeld = ({ volume }: BackupPlace) => volumeRecords.get(volume)?.holder === selfId;

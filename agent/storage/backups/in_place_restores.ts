@@ -253,8 +253,8 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * Applies the outcome recorded in the registers, and restarts the workloads. The result is empty if the
-   * restore was aborted.
+   * Completes or aborts an in-place restore, according to the outcome in the volumes' replicated state, and
+   * restarts the workloads. The result is empty if the restore was aborted.
    */
   async #finish(
     replacement: Replacement,

@@ -112,8 +112,8 @@ export class MemberImages implements ImageMembers {
   #candidates(image: string): { first: string[]; further: string[] } {
     const { nodeId, core, imageRecords } = this.#options;
     const ranked = core.lockManagers(`image/${image}`, MAX_ASKED);
-    // The order differs between nodes, but is the same for all searches of one pull, so that those searches
-    // reuse their connections.
+    // Order the nodes that run the image. Each asking node gets a different order, which spreads the load.
+    // All searches of one pull get the same order, so that they reuse their connections.
     const running = new Rendezvous(new Set(runningOn(core, image))).first(`${nodeId}/${image}`, MAX_ASKED);
     const loaders = imageRecords.list().filter(({ digest }) => digest === image).map(({ nodeId }) => nodeId)
       .filter((id) => core.lifeOf(id) === "live").slice(0, FIRST_ASKED);

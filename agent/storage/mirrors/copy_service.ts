@@ -175,8 +175,8 @@ export function copyService(
       const check = () => requireHold(names, movePeer);
       check();
       await prepareMove(names, { call, role: "successor" });
-      // Check again at the unmount that the workloads are still stopped for the move. That hold can expire
-      // during the flush, and the workloads then run again.
+      // Check again at the unmount that the workloads are still stopped for the move. They are stopped only
+      // for a limited time, which can run out during the flush.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};
     },

@@ -404,8 +404,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Stores a lease duration in the register. Writes even if it is unchanged, so that no earlier proposal for
-   * another duration can be chosen afterwards.
+   * Stores a lease duration in the volume's replicated state. Writes it even if it is unchanged, so that an
+   * earlier, unfinished Paxos proposal for another duration cannot take effect afterwards.
    */
   #setLease(lease: Lease, leaseMs: number): Promise<Register> {
     return this.#copies.cluster.registers.change(

@@ -115,7 +115,7 @@ export class VolumeCopies implements AsyncDisposable {
    * by volume id.
    */
   readonly #asked = new Map<string, Promise<unknown>>();
-  /** Names of the copies that may still have to be reconciled with their registers. */
+  /** Names of the volumes whose local copies may not yet match the volumes' replicated state. */
   readonly #unsettled = new Set<string>();
   /** When the leases of former primaries expire, by volume and epoch, in monotonic milliseconds. */
   readonly #waits = new Map<string, number>();

@@ -27,7 +27,7 @@ export const NONCE_BYTES = 32;
  */
 export const MAX_ATTESTATION_BYTES = 1_024;
 
-/** A request to a node for a signed statement. */
+/** A request that asks a node to sign a statement about itself or one of its workloads (an attestation). */
 export interface Challenge {
   nodeId: string;
   type: AttestationType;
@@ -40,7 +40,7 @@ export interface Challenge {
 /** Values that a node attests, such as its agent's version. */
 export type AttestedAttributes = Readonly<Record<string, string | number>>;
 
-/** A verified response to a challenge. */
+/** A statement that a node has signed in response to a {@linkcode Challenge}, after its verification. */
 export interface Attested {
   statement: Readonly<Record<string, CanonicalValue>>;
   /** Text that was signed: the statement as canonical JSON. */

@@ -3,7 +3,7 @@ import { fromBase64, type IdentityClaim, isSameBytes, PUBLIC_KEY_BYTES, verifyCl
 /** Maximum number of pinned keys. For the eviction order, see {@linkcode PinnedPeers}. */
 export const MAX_PINNED_PEERS = 16_384;
 
-/** Pinned key of a peer. */
+/** The public key that this node has remembered (pinned) for a peer, and expects from it in the future. */
 export interface Pin {
   nodeId: string;
   publicKey: Uint8Array;

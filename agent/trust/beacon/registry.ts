@@ -50,7 +50,10 @@ export class Registry implements AsyncDisposable {
     return this.#link.state;
   }
 
-  /** Schedules a registration after a change of the beacon. */
+  /**
+   * Schedules a new registration with the beacon registry, after this node's beacon (its signed status
+   * summary) has changed.
+   */
   changed(): void {
     this.#link.changed();
     this.#arm();

@@ -374,7 +374,7 @@ const CONSTANT = [
   "milli_cpus",
   "memory_limit_bytes",
 ] as const;
-/** Fields of a proof that never decrease within a log. */
+/** Fields of a proof (a signed report of resource use) that never decrease within a workload's proof log. */
 const MONOTONIC = ["at_ms", "generation", "restarts"] as const;
 /**
  * Fields of a proof that never decrease within a run, which lasts from a start of the workload until the

@@ -61,7 +61,10 @@ export interface Proofs extends Feature {
    * are already running, and its `resume` afterwards.
    */
   recorder: ProofRecorder;
-  /** Gives access to the proofs of all nodes. */
+  /**
+   * Call once this node has joined its cluster. Returns access to the proofs (signed reports of resource use)
+   * of all nodes.
+   */
   join(options: { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }): ClusterProofs;
 }
 
@@ -76,7 +79,10 @@ export interface ClusterProofs extends Feature {
   sample: BeaconSources["sampleProof"];
 }
 
-/** Opens the proofs of this node's workloads. Does no I/O before `recorder.start`. */
+/**
+ * Sets up the recording of proofs: signed reports of the resources that this node's workloads use. Does no
+ * I/O before `recorder.start`.
+ */
 export function openProofs(
   { config, identity, manager, engine, onProofs, registry, log }: ProofsOptions,
 ): Proofs {

@@ -335,7 +335,10 @@ export class Sleeper implements WorkloadSleeper {
     });
   }
 
-  /** Enters the phase "sleeping", and releases the workload's CPU and most of its memory. */
+  /**
+   * Puts a workload into the phase "sleeping", and releases the CPU and most of the memory that were reserved
+   * for it.
+   */
   #enter(workload: Workload): void {
     workload.enter("sleeping", idleReason(workload));
     this.#context.ledger.adopt(workload.id, allocationOf(workload));

@@ -150,7 +150,10 @@ export class Relay {
     throw new PeerError(this.#options.link.peer.id, "its resync was interrupted");
   }
 
-  /** Kills the relay's daemon, and makes all calls reject with `reason`. The daemon's directory is kept. */
+  /**
+   * Kills the QEMU daemon that relays the resync's blocks, and makes all calls reject with `reason`. The
+   * daemon's directory is kept.
+   */
   async end(reason: unknown = new RuntimeError("canceled", "Cannot copy blocks: canceled")): Promise<void> {
     this.#ended.abort(reason);
     await this.daemon.signal("SIGKILL");

@@ -13,8 +13,8 @@ const SHORT_MS = 200;
  */
 const USELESS_SHARE = 0.75;
 /**
- * The final flush, during which the workloads are paused, is abandoned once it has exceeded both this time in
- * milliseconds and this amount in bytes.
+ * Limits for the last flush before a snapshot, during which the workloads are paused. The flush is abandoned
+ * once it has exceeded both this time in milliseconds and this amount in bytes.
  */
 const [PAUSED_MS, PAUSED_BYTES] = [500, 1 << 20];
 const POLL_MS = 20;

@@ -59,8 +59,8 @@ export const MAX_PULLS = 4;
  */
 export const SLOW_PULL_MS = 1_000;
 /**
- * Maximum jitter before a transfer, in milliseconds per member of the cluster. Without jitter, all members would fetch a new record
- * from its writer at the same time.
+ * Maximum random delay before a node fetches records from another member, in milliseconds per member of the
+ * cluster. Without this delay, all members would fetch a new record from its writer at the same time.
  */
 export const PULL_SPREAD_MS = 2;
 /** Upper limit of the jitter before a transfer, regardless of the cluster's size, in milliseconds. */

@@ -333,7 +333,7 @@ export const MAX_CONSTRAINT_LENGTH = 512;
  * gets `invalid_argument`.
  */
 export const MAX_EXPRESSION_LENGTH = 256;
-/** Number of nodes that are asked for offers in the first round of a placement. */
+/** Number of nodes that are asked whether they can run a workload in the first round of its placement. */
 export const FIRST_ASKED = 5;
 /**
  * Maximum number of nodes that are asked at once whether they can run a workload. As long as all asked nodes

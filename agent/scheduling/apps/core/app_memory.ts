@@ -76,8 +76,8 @@ export class AppMemory {
   }
 
   /**
-   * Returns the value stored for an observation. If there is none, stores and returns `value`. An observation that is not repeated
-   * in the next evaluation is discarded.
+   * Returns the value that was stored when the named observation was first made. If it is new, stores and
+   * returns `value`. An observation is forgotten if the next evaluation does not repeat it.
    */
   first(observation: string, value: number): number {
     this.#seen.add(observation);

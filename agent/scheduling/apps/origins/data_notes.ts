@@ -54,8 +54,8 @@ export function dataNotes(
 }
 
 /**
- * Returns a note on which node a service's bind-mounted directories are. `isRisk` means that the data is on a
- * different or an unreachable node.
+ * Returns a note that says which node has a service's bind-mounted directories. `isRisk` means that the data
+ * is on a different node than the service, or on an unreachable one.
  */
 function directoryNote(
   { name, template }: Service,

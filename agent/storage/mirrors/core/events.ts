@@ -2,7 +2,7 @@ import { copiesOf, hasImage, mirrorWarnings } from "../../volumes/core/mirroring
 import type { Register } from "../../volumes/core/register.ts";
 
 /**
- * Returns the operator events that describe the change between two values of a volume's register. Every node
+ * Returns the events for `hypercore events` that describe a change of a volume's replicated state. Every node
  * derives them itself, so that all nodes show them.
  */
 export function eventsBetween(before: Register, after: Register): string[] {

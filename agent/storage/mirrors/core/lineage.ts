@@ -12,8 +12,8 @@ import { type CopyAge, isSameStamp, type Stamp } from "../../../../runtime/mirro
 import type { Lineage, Register } from "../../volumes/core/register.ts";
 
 /**
- * Maximum number of past mounts of a volume that its register remembers. A copy that was last written during
- * an even earlier mount counts as diverged, and is never overwritten.
+ * Maximum number of past mounts that a volume's replicated state remembers. A copy that was last written
+ * during an even earlier mount counts as diverged, and is never overwritten.
  */
 export const MAX_LINEAGE_MOUNTS = 32;
 

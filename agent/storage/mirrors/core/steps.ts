@@ -1,7 +1,7 @@
 /**
- * The updates to a mirrored volume's register. Except for promotions and {@linkcode lowerMinCopies}, they are
- * made by the primary, and are rejected once it has been replaced. So if the primary drops a mirror while
- * that mirror takes over, exactly one of the two succeeds.
+ * The possible updates to a mirrored volume's replicated state. Except for promotions and {@linkcode
+ * lowerMinCopies}, they are made by the primary, and are rejected once that primary has been replaced. So if
+ * the primary drops a mirror while that mirror takes over, exactly one of the two updates succeeds.
  *
  * @module
  */

@@ -247,7 +247,10 @@ export interface Span {
 export interface Transaction {
   /** Random id of the transaction. */
   id: string;
-  /** Ids of all volumes in the transaction. The first volume's register records whether it has committed. */
+  /**
+   * Ids of all volumes in the transaction. The replicated state of the first volume records whether the
+   * transaction has committed.
+   */
   volumes: string[];
   /**
    * Whether the transaction has committed. This is set only in the replicated state of the first volume in

@@ -22,7 +22,7 @@ export const MAX_VOTERS = SIZES[0];
  */
 export type VoterState = "live" | "away" | "absent" | "gone";
 
-/** What the primary of a volume knows about possible voters. */
+/** What a volume's primary knows about the nodes that could vote on the volume's replicated state. */
 export interface Electorate {
   /**
    * The live nodes that could vote on a volume's state, in order of preference, starting with the volume's

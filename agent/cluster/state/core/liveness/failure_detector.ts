@@ -316,7 +316,10 @@ export class FailureDetector {
     }
   }
 
-  /** Asks a silent node for a heartbeat, or probes its machine. Adds the ids of the nodes to ask to `asked`. */
+  /**
+   * Takes the next step for a node whose heartbeat is late: first asks it for a heartbeat, then probes its
+   * machine. To ask a node, adds its id to `asked`.
+   */
   #step(watch: Watch, asked: string[]): void {
     const { nowMs } = this.#context;
     const { id } = watch.view;
