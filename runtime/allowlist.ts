@@ -298,8 +298,8 @@ function refusedBy(
 
 function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
   const projects = entries.flatMap((entry) => projectOf(entry) ?? []);
-  // Ignore entries that open a project directory to all workloads. The CLI rejects such entries, but one can
-  // still come from an agent flag that was added later.
+  // Ignore allowlist entries that would let all workloads mount an application's project directory. The CLI
+  // rejects such entries, but one can still come from an agent flag that was added later.
   const valid = entries.filter((entry) => !projects.some((directory) => opensDirectory(entry, directory)));
   return valid.map(splitEntry).flatMap(({ application = user, what }) => {
     const path = allowedPath(what);

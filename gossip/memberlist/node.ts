@@ -105,7 +105,10 @@ export class Suspicion {
       timers: TimerHeap;
       /** Factor by which the suspicion timeout of the Lifeguard algorithm is shortened, at most 1. */
       share: number;
-      /** Factor for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
+      /**
+       * Factor for the minimum suspicion timeout. That minimum applies once enough nodes have confirmed the
+       * suspicion.
+       */
       confirmedShare: number;
       /** Time reserved for a final probe, in milliseconds. `expire` is called this long before the suspicion timeout. */
       leadMs: number;

@@ -375,8 +375,9 @@ export function elementChange(
     ),
     ...connectionElements(container).map((element) => `${verb} element ${table} connections { ${element} }`),
   ];
-  // Deleting a missing object fails, but adding an existing one succeeds, so elements are added before they are deleted. A
-  // container's chains are created first, so that its packets are never accepted without them.
+  // In nft, deleting a missing set element fails, but adding an existing one succeeds. So add the elements
+  // even if they are to be deleted. Create the container's chains first, so that its packets are never
+  // accepted unfiltered.
   return [
     ...hadRules ? removeChains(table, container.address) : [],
     ...verb === "add" ? addChains(table, container) : [],

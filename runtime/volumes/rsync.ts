@@ -90,9 +90,9 @@ export interface PassRequest {
 }
 
 /**
- * Asks the sending node for one rsync pass, which lasts until `signal` aborts. Yields once, with the stream
- * and the sender's time before it called {@linkcode sendFiles}, in milliseconds since the epoch. Ends when
- * the sender has finished.
+ * Asks the sending node for one rsync run, which lasts until `signal` aborts. Yields once, with the stream
+ * and `startedAtMs`: the sender's clock time just before it called {@linkcode sendFiles}, in milliseconds
+ * since the epoch. Ends when the sender has finished.
  */
 export type OpenPass = (
   request: PassRequest,
@@ -236,7 +236,10 @@ export class FileReceiver {
   }
 }
 
-/** Maximum number of entries that a receiver keeps of a list of changes. With a longer list, it compares all files. */
+/**
+ * Maximum number of entries that the receiver of a file transfer keeps from the sender's list of changed
+ * files. If the list is longer, the receiver compares all files instead.
+ */
 export const MAX_CHANGES = 2_000_000;
 /**
  * Maximum length of an entry in a list of changes, in bytes. This is far longer than any path that rsync can

@@ -27,7 +27,7 @@ export interface NodeRecordsOptions {
   verify: VerifyRecord;
   /** Returns the secrets that all members share, the current one first. */
   secrets: () => readonly Uint8Array[];
-  /** Reports whether the cluster has enrolment. */
+  /** Reports whether the cluster requires nodes to be enrolled as members. */
   isEnforced: () => boolean;
   /** Frees disk space. Called before the record file is written to a full disk. */
   makeSpace: () => Promise<void>;

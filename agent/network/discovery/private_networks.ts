@@ -221,8 +221,8 @@ export class PrivateNetworks implements AsyncDisposable {
     );
     this.#directory = directory;
     this.#isReady = true;
-    // Not awaited, so that a hung proxy cannot delay the kernel rules. DNS queries wait until the name server
-    // has the update.
+    // Do not await this update of the name server, so that a hung proxy process cannot delay the update of
+    // the kernel's rules. DNS queries wait until the name server has the new names.
     void this.#setNames({
       directory: directory.state,
       idle: rules.idle,
@@ -236,8 +236,8 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Drops each network member that was restored from the previous agent, once the cluster has provided
-   * current information about the member. Returns whether anything was changed.
+   * Forgets the containers of private networks that were remembered from before the agent's restart, as soon
+   * as the cluster has current information about them. Returns whether anything was changed.
    */
   #forgetKnown({ core, subnets }: NetworkCluster): boolean {
     const before = this.#remembered;

@@ -65,7 +65,7 @@ export interface RecoverOptions {
   signal: AbortSignal;
 }
 
-/** One run of a recovery. */
+/** The state of one recovery of a cluster from an offsite backup. */
 interface Run extends RecoverOptions {
   repository: TargetRepository;
   snapshots: readonly Snapshot[];

@@ -88,8 +88,8 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
 }
 
 /**
- * Returns the tags for the description of a backup. `earlier` are the ids of the snapshots that the backup
- * reuses from earlier backups.
+ * Returns the restic tags for the snapshot that describes a whole offsite backup. `earlier` are the ids of
+ * the snapshots that this backup reuses from earlier backups.
  */
 export function clusterTags(
   { label, atMs, isComplete, volumesAtMs, withImages }: Omit<ClusterSnapshot, "id" | "uses">,

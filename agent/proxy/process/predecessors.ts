@@ -53,8 +53,8 @@ export class Predecessors {
   }
 
   /**
-   * Calls a method in all predecessors, and returns the results that are not undefined. The results are not
-   * validated. Never throws.
+   * Calls a method in all earlier proxy processes that are still running, and returns the results that are
+   * not undefined. The results are not validated. Never throws.
    */
   async call<Name extends CrossVersionCall>(
     name: Name,

@@ -245,8 +245,8 @@ export async function* followRemoval(
   { plan, volumes, removesVolumes }: Removal,
   { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): AsyncGenerator<RolloutMessage> {
-  // Collect the volumes throughout the removal. A deleted volume is no longer listed, and a replica that was
-  // starting can still create one.
+  // List the application's volumes repeatedly during the removal. A single listing would miss volumes: at the
+  // end, those already deleted, and at the beginning, those that a starting replica has yet to create.
   const seen = new Map<string, AppVolume>();
   const look = () => volumes().forEach((volume) => seen.set(`${volume.name}@${volume.nodeId}`, volume));
   look();

@@ -183,8 +183,8 @@ export class RunVotes {
   }
 
   /**
-   * Votes for the node `nodeId` to decide about the runs of a schedule up to `dueMs`, or returns an objection. Throws if the vote
-   * cannot be stored.
+   * Votes for the node `nodeId` as the one that starts or skips a schedule's runs up to `dueMs`, or returns
+   * the reason for refusing. Throws if the vote cannot be stored.
    */
   async vote(scheduleId: string, { dueMs, nodeId }: Vote, nowMs: number): Promise<VoteAnswer> {
     if (dueMs > nowMs + MAX_CLOCK_AHEAD_MS) {

@@ -89,8 +89,8 @@ export class Round {
   readonly #context: RoundContext;
   readonly #judged: JudgedRequest;
   /**
-   * Spawn request that is sent to nodes to request their offers. If the placement has a target node, the `node` field contains its
-   * id.
+   * The spawn request that is sent to nodes to ask whether they can run the workload. If the placement has a
+   * target node, the `node` field contains that node's id.
    */
   readonly #question: VmSpawnRequest;
   readonly #signal: AbortSignal | undefined;
@@ -98,8 +98,8 @@ export class Round {
   readonly #names: ReadonlyMap<string, string>;
   /**
    * Whether the workload will definitely be started on the selected node. False for a dry run and for a
-   * takeover of volumes. If it is true and this node is the only candidate, no offer is requested, because
-   * the start makes the same checks.
+   * takeover of volumes. If true and this node is the only candidate, the node is not first asked whether it
+   * can run the workload, because the start makes the same checks.
    */
   readonly #isSure: boolean;
   /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */

@@ -108,9 +108,9 @@ export async function backUpDirectories(
 }
 
 /**
- * Repeats the preliminary backups of running workloads until they are short, or until their duration no
- * longer halves. During a long backup, more files may change than the final backup could copy while the
- * workloads are paused.
+ * Repeats the preliminary backups of directories that are in use, until a round is quick or no longer takes
+ * half as long as the previous one. During a slow round, more files may change than the final backup could
+ * copy while the workloads are paused.
  */
 async function draftUntilShort(
   sources: readonly VolumeSource[],

@@ -510,8 +510,8 @@ export class Repairs {
     using _expected = candidates.length === 0 ? undefined : spread.expect(mount.value.id, candidates[0].id);
     const { allocatedBytes: neededBytes } = await mount.copy.usage();
     const [{ id: nodeId, name: nodeName }] = await nodes.choose(candidates, { count: 1, neededBytes });
-    // Verify that the register can be changed before creating the file. Without a majority, each attempt
-    // would leave a file behind.
+    // Make an empty change to the volume's replicated state before creating the mirror's file, to verify that
+    // a majority is reachable. Otherwise, each failed attempt would leave a file behind.
     const register = await mount.change(amend(mount.primary, {}));
     if (copiesOf(register).length === 0 || copiesOf(register).some((copy) => copy.nodeId === nodeId)) return;
     const id = randomId();

@@ -206,9 +206,9 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Chooses the nodes for the mirrors of restored data. Prefers the nodes of the current mirrors if they have
-   * space, because they also have the volumes that fail over with this one. Other nodes are used only to
-   * reach `min_copies`. `takenBytes` has the space that other volumes will need, by node id.
+   * Chooses the nodes for the mirrors of a restored volume. Prefers the nodes of its current mirrors if they
+   * have space, because they also mirror the volumes that fail over together with it. Other nodes are used
+   * only to reach `min_copies`. `takenBytes` has the space that other volumes will need, by node id.
    */
   async #chooseMirrors(
     register: Register,

@@ -465,8 +465,8 @@ export class SettingsManager {
   }
 
   /**
-   * Returns the bytes that a copy of a volume needs, or 0 if they cannot be measured before `deadline`.
-   * Unlike a disk image, a plain directory needs no space for deleted files.
+   * Returns the disk space in bytes that a copy of a volume needs, or 0 if it cannot be measured before
+   * `deadline`. A disk image also occupies space for deleted files, but a plain directory does not.
    */
   async #dataBytes(
     name: string,

@@ -39,8 +39,9 @@ export class Takeovers {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   /**
-   * Until when this node may take over the volumes of a primary that is still reachable, but that a witness
-   * has found at fault for stalled writes. By node id, in monotonic milliseconds.
+   * Primaries that are still reachable, but that a third node (a witness) has blamed for stalled writes. Maps
+   * each one's node id to the monotonic time until which this node may take over its volumes, in
+   * milliseconds.
    */
   readonly #blamedUntilMs = new Map<string, number>();
   /**

@@ -27,7 +27,8 @@ const ASSIGNED_PREFIX = "app-home/";
 const FAILBACK_PREFIX = "failback/";
 /**
  * Key prefix of the records `moved-away/APP/GROUP`. Such a record says that an operator has moved a group of
- * replicas off its home node, so that the group must not fail back. It names that home node.
+ * replicas off the node on which they normally run (their home node), so they must not move back
+ * automatically. The record names that node.
  */
 const MOVED_PREFIX = "moved-away/";
 

@@ -142,8 +142,9 @@ export class Registers {
   }
 
   /**
-   * Asks a voter to confirm this node's leases. Returns a string for each confirmed volume that identifies
-   * its register's current value, or undefined if the voter does not respond.
+   * Asks one of the nodes that vote on volumes (a voter) to confirm this node's leases on its volumes. For
+   * each confirmed volume, returns a string that identifies the volume's current replicated state. Returns
+   * undefined if the voter does not respond.
    */
   async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
     const { network, log } = this.#options;

@@ -335,7 +335,8 @@ function wallMs(
   const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
   if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (run.waitedMs ?? 0));
   if (kind === "gone") return before?.wall_ms ?? 0;
-  // The workload has already exited. The backoff before its restart does not count as running time.
+  // The previous proof already reported the workload's exit. The wait for its restart does not count as
+  // running time.
   if (before?.kind === "exit") return before.wall_ms;
   if (before !== undefined && sinceLastMs !== undefined) {
     return before.wall_ms + Math.max(0, Math.round(sinceLastMs));

@@ -102,8 +102,9 @@ function serviceOf({ workload }: InspectResponse): string {
 }
 
 /**
- * Returns a service's mounts whose declared paths now resolve differently than what its replicas have
- * mounted. Prints a warning for changes that only a deployment can apply.
+ * Returns those mounts of a service whose path in the Compose file now resolves to a different host path than
+ * the replicas have mounted, for example through a changed symbolic link. Prints a warning for changes that
+ * only a deployment can apply.
  */
 async function relinksOf(
   replicas: readonly InspectResponse[],

@@ -60,8 +60,8 @@ export function blocksOf(firewall: Firewall, site: Site): Block[] {
 }
 
 /**
- * Returns the chains that certainly drop the connection of one specific client. The results have the
- * certainty `some`, because other clients may pass.
+ * Returns the firewall chains that certainly drop the connection of one specific client. The results are
+ * marked with the certainty `some`, because these chains may let other clients pass.
  */
 export function blocksOfClient(connection: Connection, firewall: Firewall): Block[] {
   return blocksOfConnection(connection, firewall).filter(({ certainty }) => certainty === "all")

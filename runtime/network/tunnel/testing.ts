@@ -25,7 +25,7 @@ export class TestEnd implements AsyncDisposable {
     return { subnet: gateway.replace(/1$/, "0/24"), host, port, publicKey: this.publicKey };
   }
 
-  /** Changes the plan. Throws the tunnel's failure. */
+  /** Changes the tunnel's configuration (its plan). Throws if the tunnel then reports a failure. */
   async set(change: Partial<TunnelPlan> = {}): Promise<void> {
     this.changes = [];
     await this.#inside(() => this.tunnel.set(this.plan = { ...this.plan, ...change }));

@@ -107,8 +107,9 @@ export class RangeTombstone {
   }
 
   /**
-   * Encodes the range tombstone as a record value: the Bloom filter, the number of kept keys (32 bits), their
-   * hashes (64 bits each), and the horizon as a JSON array of pairs. Numbers are little-endian.
+   * Encodes the range tombstone as a record value, in this order: the Bloom filter of removed keys, the
+   * number of kept keys (32 bits), their hashes (64 bits each), and `horizon` as a JSON array of pairs.
+   * Numbers are little-endian.
    */
   encode(): Uint8Array {
     const bytes = Buffer.alloc(KEPT_OFFSET + 8 * this.kept.size);

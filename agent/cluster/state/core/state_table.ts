@@ -379,7 +379,7 @@ interface NextState {
   state: KnownState;
   /** Ids of the workloads that the update adds, changes or removes. */
   ids: ReadonlySet<string>;
-  /** Root hash of the state. */
+  /** Root of the hash tree over the node's new state. */
   root: Uint8Array;
 }
 

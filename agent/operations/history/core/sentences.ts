@@ -237,7 +237,8 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
   const [{ kind, endedAtMs, visibility }] = parts;
   const down = parts.filter((part) => outageOf(part, nowMs) > 0);
   if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) return NOT_OBSERVED;
-  // In a planned shutdown, even a single replica keeps serving until it has been moved.
+  // Do not say that other replicas kept serving. In a planned shutdown, even a service's only replica keeps
+  // serving until it has been moved.
   if (down.length === 0 && kind === "node-shutdown") {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
   }

@@ -151,8 +151,8 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
-    // Another node has already taken over the workload's volumes. The workload starts there, unless a volume
-    // has fewer than its minimum number of copies.
+    // A live node has already taken over the workload's volumes from the failed node. The workload starts
+    // there, unless a volume has fewer than its minimum number of copies.
     const short = volumes.map(({ register }) => register)
       .find((each) => isMirrored(each) && copiesLeft(snapshot, each) < minCopiesOf(each));
     if (short === undefined) return starting(snapshot, register.holder);

@@ -80,8 +80,8 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns whether a finding may be a transient glitch, because the previous round of probes did not show
-   * it.
+   * Returns whether a problem that the health probes found may be a transient glitch, because the previous
+   * round of probes did not find it.
    */
   isUnconfirmed(finding: Identity): boolean {
     const key = identityOf(finding);

@@ -171,7 +171,7 @@ export class MuxStream implements Conn {
     this.#letGoWhenOver();
   }
 
-  /** Handles a window update of the peer. */
+  /** Handles a window update from the peer, which allows this stream to send `bytes` more bytes. */
   widen(bytes: number): void {
     this.#sendWindow += bytes;
     this.#wake();

@@ -215,8 +215,8 @@ export class Drafter {
   }
 
   /**
-   * Throws `precondition` if the change would start a service that a restore left stopped, although the user
-   * did not ask for that service.
+   * Throws `precondition` if a change of the application would start a service that a restore has left
+   * stopped, unless the user asked to start that service.
    */
   #requireNamed(
     name: string,

@@ -251,9 +251,9 @@ export class AppsCore {
     };
     const abandoned = !isBegun && known?.phase === "rolling" && view.revision(application, known.revision);
     if (abandoned) {
-      // An unfinished earlier rollout may have started new replicas that already have the data. If this
-      // rollout replaces them, first record them in a revision (a partial one). Should this rollout fail, it
-      // then rolls back to them, and not to an older version that may be unable to read the data.
+      // An unfinished earlier rollout may have started new replicas that already use the persistent data. If
+      // this rollout replaces those replicas, first record them in a partial revision. A failure of this
+      // rollout then rolls back to them, and not to an older version that may be unable to read the data.
       const earlier = { ...situation, revision: known.revision, target: abandoned };
       const kept = keptReplicas(earlier);
       const isReplaced = kept.some(({ id }) =>

@@ -66,8 +66,8 @@ export function pulledVersion(
 }
 
 /**
- * Finds the image tags for which a pulled digest was waiting to be deployed (`isPending`), and is now used by
- * every service with that tag. Returns their entries with `isPending` cleared.
+ * Finds the image tags whose newly pulled digest was waiting to be deployed (`isPending`), and has now been
+ * deployed to every service with that tag. Returns the tags' entries with `isPending` cleared.
  */
 export function takenVersions(known: readonly KnownVersion[], services: readonly Service[]): KnownVersion[] {
   return known.filter(({ imageRef, digest, isPending }) => {

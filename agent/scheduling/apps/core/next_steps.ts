@@ -80,11 +80,13 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
 }
 
 /**
- * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
- * them; a rolling update does so replica by replica. If one of the replicas fails, the rollout has failed.
+ * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are
+ * ready, direct requests to them; a rolling update does so replica by replica. If one of the replicas fails,
+ * the rollout has failed.
  *
- * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover/failover.ts`, during a
- * rollout as at any other time. See docs/explanations/failover.md.
+ * A replica is started only if it exists on no node. If it exists on a failed node,
+ * `agent/cluster/state/core/failover/failover.ts` replaces it, during a rollout as at any other time. See
+ * docs/explanations/failover.md.
  */
 function roll(situation: Situation): AppStep[] {
   const { rollout, instances, target, memory, nowMs } = situation;

@@ -96,8 +96,8 @@ export type AppStep =
     previousNodeId?: string;
     lostNodeId?: string;
     /**
-     * Whether a rollout had stopped this replica on the node `to`. That node then accepts the replica again
-     * although it is cordoned.
+     * Whether a rollout had stopped this replica on the node `to`. That node then accepts the replica again,
+     * even if the node is cordoned.
      */
     isReturning?: boolean;
   }

@@ -131,8 +131,8 @@ export class LeftVolumes {
   ): Promise<void> {
     const { nodeId, core, volumeRecords, volumeRecords: { homes } } = this.options;
     const slotIds = core.replicas(application).map(({ workload }) => workload.sourceRequest!.replica!.slotId);
-    // Skip the volumes of managed directories, and the volumes that their services share. The home node takes
-    // those over itself.
+    // Skip the volumes of managed directories, and the volumes shared with the services that mount them. The
+    // application's home node, which has those directories, takes these volumes over itself.
     const idle = volumeRecords.registers().filter((each) =>
       names.includes(each.name) && each.holder !== "" && !this.#isLive(each.holder) &&
       !this.#isUsed(each, slotIds) && homes.groupWith([each.name])?.group.isCovered !== true

@@ -41,7 +41,10 @@ export function stayingServices(services: readonly Service[], { isMovedIn }: Hom
   return inseparable(services).filter((group) => !group.some(choosesNodes) && group.some(stays)).flat();
 }
 
-/** Returns the services with `VmSpawnRequest.home_tie` set for those that cannot leave the home node. */
+/**
+ * Returns the services, with `VmSpawnRequest.home_tie` set for each one that depends on a resource of the
+ * application's home node (the node with the project directory), and so cannot leave it.
+ */
 export function withHomeTies(services: readonly Service[], home: Home | undefined): Service[] {
   const groups = home === undefined ? [] : inseparable(stayingServices(services, home));
   return services.map((service) => {

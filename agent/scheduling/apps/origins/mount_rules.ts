@@ -147,8 +147,8 @@ export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMov
 
 /**
  * Throws `precondition` if a service would stop mounting a volume that was filled from a project path, and
- * mount a parent directory of that path instead. The parent directory lacks everything written to the volume
- * since.
+ * mount a parent directory of that path instead. That directory lacks everything that was written to the
+ * volume after it was filled.
  */
 export function requireInnerPaths(
   { services, folders, sources, action }: Proposal,

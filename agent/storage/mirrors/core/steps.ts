@@ -304,8 +304,9 @@ export function promoteOutdated(
 }
 
 /**
- * Promotes the mirror on the node `to`, like {@linkcode promote}. Rejected if the epoch has changed since
- * `known`, as it does when the primary mounts the volume again.
+ * Returns an update that makes the mirror on the node `to` the volume's primary, like {@linkcode promote}.
+ * The update is rejected if the volume's epoch differs from the one in `known`, for example because the
+ * primary has mounted the volume again.
  */
 export function promoteUnchanged(known: Register, to: string): Update {
   return (current) => isSameEpoch(current, known) ? promote({ from: known.holder, to })(current) : undefined;

@@ -186,9 +186,9 @@ function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pi
 }
 
 /**
- * Invalidates the primary's copy, for the command `node lost`. The volume has no current copy until it is
- * restored from a backup, or from the copy that an interrupted move has left. The `holder` field stays set,
- * so that no empty volume can take the name meanwhile.
+ * Returns a volume's replicated state with the primary's copy invalidated, for the command `node lost`. The
+ * volume then has no current copy until it is restored from a backup, or from a copy that an interrupted move
+ * has left. The `holder` field stays set, so that no empty volume can take the name meanwhile.
  */
 export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);

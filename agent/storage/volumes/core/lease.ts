@@ -68,8 +68,8 @@ export interface Renewals {
    */
   majorityEndMs: number;
   /**
-   * When the latest acknowledged heartbeat of the current mount was sent. Absent if there is none, or if
-   * heartbeats do not renew this lease.
+   * When the primary sent the latest heartbeat write that the mirrors acknowledged, during the volume's
+   * current mount. Absent if there is none, or if heartbeats do not renew this volume's lease.
    */
   heartbeatSentMs?: number;
 }

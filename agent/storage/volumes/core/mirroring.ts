@@ -28,7 +28,9 @@ export const PLAIN: Mirroring = {
   isDamaged: false,
 };
 
-/** Returns the copies of a volume, or an empty list if it is a plain directory. */
+/**
+ * Returns the copies of a volume's disk image, or an empty list if the volume is stored as a plain directory.
+ */
 export function copiesOf(register: Register | undefined): MirrorCopy[] {
   return register?.mirroring?.copies ?? [];
 }

@@ -110,9 +110,9 @@ function* lockAll(
 }
 
 /**
- * Returns the value that a locked register gets from its transaction, if one of the `known` registers proves
- * that the transaction has committed. Used when most voters are lost, so that the deciding register cannot be
- * read.
+ * Takes a volume's replicated state (register) that a transaction has locked. Returns the state after that
+ * transaction, if one of the `known` states of other volumes proves that it has committed. Used when most
+ * voters are lost, so that the transaction's decision cannot be read directly.
  */
 export function decidedValue({ joint }: Register, known: readonly Register[]): Register | undefined {
   if (joint === undefined) return undefined;

@@ -21,8 +21,8 @@ export interface Changes {
   images: string[];
   /**
    * For each Docker project, the directories that the migration converts to managed directories. `isRaised`
-   * is set once the project's container and network names are occupied, so that Docker can no longer start
-   * it. A rollback frees these names.
+   * is set once the migration has occupied the project's container and network names, so that Docker can no
+   * longer start the project. A rollback frees these names.
    */
   covers: (DockerBlock & { paths: string[]; isRaised?: boolean })[];
   stoppedServices: StoppedServices[];

@@ -76,8 +76,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     };
   });
   if (found === undefined) return;
-  // A Docker volume counts as left behind only if its name ends with the same Compose key as the newly
-  // mounted volume. A new volume that replaces a migrated one, as in a database upgrade, has a different key.
+  // A Docker volume counts as left behind only if a newly mounted cluster volume has the same key in the
+  // Compose file. A volume that is meant to start empty, as in a database upgrade, has a different key.
   const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
     added.includes(volume) && dirname(path).endsWith(volume.slice(application.name.length));
   const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;

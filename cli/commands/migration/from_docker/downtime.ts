@@ -19,8 +19,8 @@ export interface MigratingProject extends Pick<MigrationPlan, "application" | "p
   /** The project's directories that become managed directories. */
   directories: readonly { sizeBytes: number }[];
   /**
-   * Which services' volumes are certain to be copied while Docker is still running: all, only the services
-   * that stay on their home node, or none.
+   * Which services' volumes are certain to be copied while the project still runs in Docker: those of all
+   * services, only those of the services that stay on the node with the project directory, or none.
    */
   copiedEarly: "all" | "staying" | "none";
 }

@@ -201,7 +201,7 @@ export class FailureDetector {
     }
   }
 
-  /** Handles another node's report that it can reach a node that the local node cannot. */
+  /** Handles a report that another node can reach the node `view`, which the local node cannot reach. */
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
     if (nowMs < (this.#stale.get(view) ?? Infinity)) return;

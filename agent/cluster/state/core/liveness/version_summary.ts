@@ -52,7 +52,10 @@ export class VersionSummary {
     return buckets;
   }
 
-  /** Returns the XOR of all {@linkcode buckets}. */
+  /**
+   * Returns a digest of all nodes' states, including this node's (`own`). It is the XOR of all {@linkcode
+   * buckets}.
+   */
   total(own: { hash: bigint }): number {
     return this.#buckets.reduce((all, bucket) => all ^ bucket, summandOf(own.hash));
   }

@@ -37,7 +37,7 @@ export interface Mention {
    * is all ports that other settings configure, such as `DB_PORT=5432`.
    */
   ports: number[];
-  /** Whether a port follows the host. */
+  /** Whether the setting has the form `HOST:PORT`, so that the port is known. */
   isExact: boolean;
 }
 

@@ -71,8 +71,8 @@ export function visitorChanges(
   const forwardings = forwardingsOf(containers);
   const all = services.flatMap(({ template }) => {
     const { publish, ports, ownPorts } = template!;
-    // The ports 80 and 443, which the cluster's proxy shares among services, count as this project's ports
-    // only if Docker published them too, for example for a Traefik container.
+    // The cluster's proxy shares the ports 80 and 443 among all services. Count them as this project's ports
+    // only if Docker published them for this project, for example for a Traefik container.
     const proxied = Object.keys(ports).map(Number)
       .filter((port) => ownPorts.includes(port) || forwardings.some(({ hostPort }) => hostPort === port));
     return [...publish.map(hostPortsOf), ...proxied.map((port) => tcpPort(port))];
