@@ -56,10 +56,10 @@ Deno.test("the socket is rejected until all members are upgraded, even those tha
     const deployment = { application: "edge", action: 'deploy "edge"', pending: ["docker-socket"] };
     checkGrants(PROXY, { ...newContext(), ...deployment, core: { nodes: () => nodes } });
   };
-  const harmless = [node("n2", "alive", { [TAG.featureLevel]: "1" }), node("n3", "left")];
+  const harmless = [node("n2", "live", { [TAG.featureLevel]: "1" }), node("n3", "left")];
   check(harmless);
   assert.throws(
-    () => check([...harmless, node("n4", "alive"), node("n5", "failed")]),
+    () => check([...harmless, node("n4", "live"), node("n5", "failed")]),
     /first upgrade n4, n5$/,
   );
 });
