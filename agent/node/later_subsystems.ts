@@ -80,6 +80,7 @@ export class LaterSubsystems {
     this.opened.subsystems?.storage.garbage.reclaimIfLow(levels) ?? false;
   readonly hopPort = () => this.opened.subsystems?.cluster.hop.port;
   readonly transfers = () => this.opened.subsystems?.scheduling.transfers.calls;
+  readonly shareWriters = () => this.opened.subsystems?.scheduling.placement.shareWriters;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
   readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
   readonly isReplaced = (id: string) => this.opened.subsystems?.cluster.core.isReplaced(id) ?? false;

@@ -227,6 +227,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     locks,
     network,
     keyring,
+    enrolled: cluster.members.enrolled,
     signedCalls,
     records,
     imageRecords,

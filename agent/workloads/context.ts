@@ -74,6 +74,8 @@ export interface WorkloadManagerOptions {
   secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */
   transfers: () => TransferPeers | undefined;
+  /** Returns the checks for replicas that write to a network share; undefined until this node has joined its cluster. */
+  shareWriters: () => ShareWriters | undefined;
   /** Checks that restic, the program for backups of volumes, is installed. */
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
@@ -132,6 +134,20 @@ export interface WorkloadSleeper {
   forget(id: string): void;
   /** Takes over a workload that was already asleep when the agent started. */
   adopt(workload: Workload): Promise<void>;
+}
+
+/** Keeps a replica that writes to a network share from running on two nodes. The workload must be "starting". */
+export interface ShareWriters {
+  /**
+   * Waits until all live members know of a new workload. Throws `unavailable` if one does not respond, if they are
+   * no majority, or if another node may be running the same replica.
+   */
+  announce(workload: Workload, signal: AbortSignal): Promise<void>;
+  /**
+   * Throws `unavailable` if another node may be running the same replica. With `needsAllReports`, that includes
+   * each member whose workloads are unknown.
+   */
+  requireAlone(workload: Workload, options: { needsAllReports: boolean }): void;
 }
 
 /** Client for calls between the two nodes of a move with volumes. */
@@ -283,9 +299,12 @@ export class WorkloadContext {
    * has joined its cluster.
    */
   transfers(): TransferPeers {
-    const transfers = this.options.transfers();
-    if (transfers !== undefined) return transfers;
-    throw new RuntimeError("unavailable", "Cannot reach other nodes: this node is joining the cluster");
+    return onceJoined(this.options.transfers());
+  }
+
+  /** Returns the checks for replicas that write to a network share. Throws like {@linkcode transfers}. */
+  shareWriters(): ShareWriters {
+    return onceJoined(this.options.shareWriters());
   }
 
   /**
@@ -357,4 +376,9 @@ export class WorkloadContext {
       if (!this.closing.signal.aborted) this.options.log.warn(what, { id, error: reasonOf(error) });
     });
   }
+}
+
+function onceJoined<T>(client: T | undefined): T {
+  if (client !== undefined) return client;
+  throw new RuntimeError("unavailable", "Cannot reach other nodes: this node is joining the cluster");
 }

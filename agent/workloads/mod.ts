@@ -53,6 +53,7 @@ export interface WorkloadsOptions extends
     | "addressSupply"
     | "conditions"
     | "transfers"
+    | "shareWriters"
     | "dependenciesOf"
     | "areNetworksReady"
     | "isReplaced"
@@ -101,6 +102,7 @@ export async function openWorkloads(
     ballast,
     addressSupply,
     transfers,
+    shareWriters: options.later.shareWriters,
     dependenciesOf,
     areNetworksReady: options.later.areNetworksReady,
     isReplaced: options.later.isReplaced,

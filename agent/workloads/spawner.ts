@@ -17,6 +17,7 @@ import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
 import { listedName, owningApplication } from "../spec/replica_name.ts";
+import { isMovableWriter } from "../spec/shares.ts";
 import { withTtlBegun } from "../spec/ttl.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
@@ -230,6 +231,7 @@ async function createAndRoute(
   const { id, spec, record } = workload;
   using scope = new AbortScope([workload.abort.signal, context.closing.signal, options.signal]);
   const { signal } = scope;
+  if (isMovableWriter(record.request)) await context.shareWriters().announce(workload, signal);
   const secrets = await context.openSecrets(workload, signal);
   await using _ports = await reservePorts(context, spec);
   using place = await context.startsOf(spec).acquire(signal);

@@ -12,6 +12,7 @@ import { TEMPORARY_MS } from "../spec/limits.ts";
 import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
+import { isMovableWriter } from "../spec/shares.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { checkSharing, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
@@ -317,6 +318,12 @@ export class Supervisor {
       if (workload.container?.status === "suspended") {
         await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
       }
+      // After a failed move, the instance on the move's target node may still be writing to a share.
+      if (record.isHeld && record.isMoving && isMovableWriter(record.request)) {
+        this.#context.shareWriters().requireAlone(workload, {
+          needsAllReports: workload.isMoveTargetUnknown,
+        });
+      }
       await checkSharing(this.#context, record.request, workload.spec);
       const secrets = await this.#context.openSecrets(workload, signal);
       using permit = await this.#context.startsOf(workload.spec).acquire(signal);
@@ -513,6 +520,7 @@ export class Supervisor {
         if (workload.record.outcome !== undefined) return await this.#settle(workload);
         if (workload.record.isStoppedInPlace) return enterStopped(context, workload);
         if (workload.record.isHeld) {
+          workload.isMoveTargetUnknown = true;
           workload.enter("backing-off", "its move was interrupted");
           return await this.#resume(workload);
         }

@@ -309,6 +309,7 @@ export async function startManager(
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     transfers: () => undefined,
+    shareWriters: () => undefined,
     backupProgram: { require: done },
     allowlist: { refused: (wanted) => given.refusesPrivileges ? [...wanted] : [], paths: () => [] },
     devices: given.devices ?? { check: done },

@@ -156,6 +156,8 @@ export class Workload {
   hold?: Hold;
   /** Whether the outcome of a move to this node is unknown, because the former node has not confirmed the handover. */
   isUndecided = false;
+  /** Whether an earlier agent stopped the workload, so that any node may have been the target of its move. */
+  isMoveTargetUnknown = false;
   /** True from the node's boot until the first attempt to start the workload has finished. */
   isBooting = false;
   /** Number of consecutive failed stops. */
@@ -211,6 +213,7 @@ export class Workload {
   enter(phase: Phase, reason = "", code?: ReasonCode): void {
     if (reason !== this.reason || code !== undefined) this.reasonCode = code;
     if (phase !== "backing-off" && phase !== "starting") this.isBooting = false;
+    if (phase === "running") this.isMoveTargetUnknown = false;
     this.phase = phase;
     this.reason = reason;
     this.version++;

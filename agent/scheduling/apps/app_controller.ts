@@ -13,6 +13,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { ClusterMoves } from "../moves/cluster_moves.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { Replacement } from "../placement/replacement_check.ts";
+import { memberReports } from "../placement/share_writers.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
@@ -348,10 +349,7 @@ export class LiveAppsView implements AppsView {
   }
 
   absentNodes(): ReturnType<AppsView["absentNodes"]> {
-    const { core, enrolled } = this.#options;
-    const members = [...enrolled.everyone, ...core.nodes().filter(({ kind }) => kind === "hypercore")];
-    return members.filter(({ id }) => !this.isLive(id) && !enrolled.isDenied(id))
-      .map(({ id, name }) => ({ name, workloads: core.reads.reportedWorkloads(id) }));
+    return memberReports(this.#options).filter(({ isLive }) => !isLive);
   }
 
   rank(application: string): number {

@@ -41,6 +41,7 @@ import type { Locks } from "../../cluster/state/locks.ts";
 import { peerService } from "./peer_service.ts";
 import { Placer, type PlacerOptions } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
+import { ClusterShareWriters, type ClusterShareWritersOptions } from "./share_writers.ts";
 import { Spreading, type SpreadingOptions } from "./spreading.ts";
 import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
 import { VolumeNodes } from "./volume_nodes.ts";
@@ -54,6 +55,7 @@ export interface PlacementOptions {
   locks: Locks;
   network: PeerNetwork;
   keyring: ClusterKeyring | undefined;
+  enrolled: ClusterShareWritersOptions["enrolled"];
   signedCalls: SignedCalls;
   records: RecordStore;
   imageRecords: ImageRecords;
@@ -81,6 +83,7 @@ export interface Placement extends Feature {
   placer: Placer;
   eligibility: Eligibility;
   evictions: Evictions;
+  shareWriters: ClusterShareWriters;
   locks: Locks;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
@@ -153,13 +156,21 @@ export function openPlacement(options: PlacementOptions): Placement {
     random: systemRandom(),
     newId,
   });
-  const { discovery, cluster: { signal } } = options;
+  const { discovery, enrolled, cluster: { signal } } = options;
   const evictions = new Evictions({ nodeId, core, manager, discovery, states, network, signal, log });
   return {
     local,
     placer,
     eligibility: new Eligibility({ nodeId, manager, network, apps }),
     evictions,
+    shareWriters: new ClusterShareWriters({
+      nodeId,
+      config: config.cluster,
+      core,
+      enrolled,
+      states,
+      network,
+    }),
     locks,
     uniqueness,
     policies,

@@ -20,12 +20,11 @@ import {
   pinnedDirectories,
   writtenDirectories,
 } from "../../../spec/directories.ts";
-import { adviseNodeLost } from "../../../spec/advice.ts";
 import { asBindMounts } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
-import { exclusiveShares, writeSameShare } from "../../../spec/shares.ts";
+import { absentWriterReason, exclusiveShares, writeSameShare } from "../../../spec/shares.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import { decideFailover, failoverOf } from "../../../spec/failover.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
@@ -180,9 +179,7 @@ export class StartPlan {
       // Check again later, because nothing else triggers a new evaluation of the application when a node is
       // removed.
       memory.wakeAt(nowMs + SWEEP_MS);
-      const reason = `it may still be writing to its share on the unreachable node "${absent}"; ` +
-        `start that node or, if it is off for good, ${adviseNodeLost(absent)}`;
-      this.refusal = { replica, reason };
+      this.refusal = { replica, reason: absentWriterReason(absent) };
       return;
     }
     const lane = this.rolling.blockingReplicas(id);
@@ -217,10 +214,10 @@ export class StartPlan {
   }
 
   /**
-   * Returns the name of an unreachable node on which an earlier instance of this replica may still be writing
-   * to one of its network shares. An unreachable node whose workloads are unknown counts too.
+   * Returns an unreachable node on which an earlier instance of this replica may still be writing to one of
+   * its network shares. An unreachable node whose workloads are unknown counts too.
    */
-  #absentWriter(replica: DesiredReplica): string | undefined {
+  #absentWriter(replica: DesiredReplica): ReturnType<Situation["absentNodes"]>[number] | undefined {
     const { application, absentNodes } = this.#situation;
     const template = replica.release.service!.template!;
     if (replica.node !== undefined || exclusiveShares(template).length === 0) return undefined;
@@ -231,7 +228,7 @@ export class StartPlan {
         ? exclusiveShares(request).length > 0
         : !this.#desired.has(id) && writeSameShare(template, request);
     };
-    return absentNodes().find(({ workloads }) => workloads?.some(isEarlier) ?? true)?.name;
+    return absentNodes().find(({ workloads }) => workloads?.some(isEarlier) ?? true);
   }
 
   /**
