@@ -4,6 +4,7 @@
  * `foreign_trees.ts` opens paths safely although a container can change them.
  */
 
+import { posix } from "node:path";
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
 import { decodeJson, decodeRecord, type EngineRecord } from "../container/record.ts";
 import { findSnapshot } from "../container/snapshot.ts";
@@ -22,6 +23,8 @@ import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
 import { imageUsage } from "../volumes/file_tools.ts";
+import { isWithin } from "../volumes/names.ts";
+import { findSilentShare } from "../volumes/shares.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;
@@ -179,7 +182,13 @@ export class ContainerFiles implements FileAccess {
     }
     const task = await findTask(this.#context, id);
     const spec = originalSpec(decodeJson(container!.spec!) as Record<string, unknown>);
+    const shares = record.options.mounts?.filter(({ type }) => type === "share") ?? [];
     if (task === undefined || !isAlive(task)) {
+      if (shares.some(({ target }) => isWithin(posix.resolve(path), target))) {
+        const reason =
+          `"${path}" is on a network share, which is mounted only while the container runs; start it`;
+        throw new RuntimeError("precondition", `Cannot copy files of container "${id}": ${reason}`);
+      }
       if (mayHaveEnded) {
         return await this.#enterEnded(id, {
           record,
@@ -188,6 +197,12 @@ export class ContainerFiles implements FileAccess {
         });
       }
       throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
+    }
+    // Paths are resolved synchronously, so a path that leads to a silent server would block the whole agent.
+    const silent = shares.length > 0 ? await findSilentShare(task.pid) : undefined;
+    if (silent !== undefined) {
+      const reason = `the server of its share "${silent}" does not respond; try again once it does`;
+      throw new RuntimeError("unavailable", `Cannot copy files of container "${id}": ${reason}`);
     }
     const directories = this.#context.folders.of(spec);
     const writesToNode = directories.some(({ options }) => !options.includes("ro"));

@@ -6,15 +6,18 @@ import { mountCommand, UNMOUNT_LAZILY } from "../files/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { directories, ignoreMissing, removeAll } from "../lib/files.ts";
+import { directories, ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
 import { fnv1a } from "../lib/text.ts";
 import { findLayeredDirectory } from "../oci/layered_fs.ts";
+import { parseMountTable } from "./mount_table.ts";
 import { sandboxed } from "./sandbox.ts";
 import { type SeedOptions, seedVolume } from "./seed.ts";
-import { deviceOf, parseShareAddress } from "./share_address.ts";
+import { deviceOf, parseShareAddress, SHARE_TYPES } from "./share_address.ts";
 
 /** Time after which an attempt to mount or unmount a share is given up, in milliseconds. */
 const TIMEOUT_MS = 30_000;
+/** Time after which a server that has not responded to a probe counts as silent, in milliseconds. */
+const PROBE_MS = 10_000;
 /** Time after which copying an image's files to an empty share is given up, in milliseconds. */
 const SEED_TIMEOUT_MS = 600_000;
 
@@ -112,7 +115,8 @@ export class Shares {
       await seedVolume(draft, { layers, layerFiles, signal, source: share.target });
       // Run `cp` in a sandbox, because another client of the share could replace a directory with a symbolic
       // link.
-      const copy = sandboxed({ program: "cp", args: ["-aT", draft, path] }, {
+      // `--update` keeps the files that another client has written since the share was found empty.
+      const copy = sandboxed({ program: "cp", args: ["--archive", "--update", "-T", draft, path] }, {
         readable: [draft],
         writable: [path],
       });
@@ -141,6 +145,21 @@ export class Shares {
   owners(): Promise<string[]> {
     return directories(this.#dir);
   }
+}
+
+/**
+ * Returns the source of a share that the process `pid` has mounted and whose server does not respond, such as
+ * `nas:/films`. Returns undefined if all servers respond.
+ */
+export async function findSilentShare(pid: number): Promise<string | undefined> {
+  const mounts = parseMountTable(await readIfExists(`/proc/${pid}/mountinfo`) ?? "");
+  const probes = mounts.filter(({ type }) => SHARE_TYPES.includes(type)).map(async ({ path, source }) => {
+    // statfs(2) always asks the server. An error from the server is a response too.
+    const args = ["--file-system", `/proc/${pid}/root${path}`];
+    const probe = runCommand({ program: "stat", args, timeoutMs: PROBE_MS });
+    return await probe.then(() => undefined, () => source);
+  });
+  return (await Promise.all(probes)).find((source) => source !== undefined);
 }
 
 async function mountShare(

@@ -168,7 +168,6 @@ Deno.test("beside a writer, mirrored services fail over as usual", async () => {
   };
   media.define(services);
   const plan = await media.cli("up -d --yes --copies 2", 0);
-  console.log(plan);
   assert.deepEqual(plan.match(/\w+(?= writes to a share)/g), ["writer"]);
   const [failed] = await media.nodesOf("writer");
   const isProtected = ({ running }: TestNode) =>
@@ -181,17 +180,14 @@ Deno.test("beside a writer, mirrored services fail over as usual", async () => {
   }
   await until("the volumes are mirrored", () => media.cluster.nodes.every(isProtected), FAILOVER_MS);
   await untilRecordsAgree(media.cluster.nodes);
-  const findings = await media.cli("check");
-  console.log(findings);
-  assert.match(findings, /writes to the share nfs:\/\/nas\/films/);
+  assert.match(await media.cli("check"), /writes to the share nfs:\/\/nas\/films/);
 
   media.via = media.cluster.nodes.find((node) => node !== failed)!;
   media.cluster.cutOff(failed);
   await media.untilLeft("reader", failed);
   const withConfig = await media.untilLeft("neighbor", failed);
   assert.ok((await media.nodesOf("writer")).every((node) => node === failed));
-  console.log(await media.cli("check"));
-  console.log(await media.cli("apps media"));
+  assert.match(await media.cli("check"), /writer is waiting, because it writes to the share/);
   await media.declareLost(failed);
   assert.equal(await media.untilLeft("writer", failed), withConfig);
 });

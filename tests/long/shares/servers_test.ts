@@ -79,6 +79,14 @@ Deno.test("services use shares of a real NFS server and of Samba", async (t) => 
     assert.equal(await machine.run("grep -c -E ' (nfs4?|cifs) ' /proc/mounts || true"), "0");
   });
 
+  await step(t, "cp reads a share only while the service runs", async () => {
+    const copy = "hypercore cp files/app:/four /root/four && cat /root/four/new";
+    assert.equal(await machine.run(`${copy} | tail -n 1`), "a");
+    await machine.run("cd /srv/files; hypercore stop app");
+    await assert.rejects(machine.run(copy), /is on a network share/);
+    await machine.run("cd /srv/files; hypercore start app");
+  });
+
   await step(t, "the password is in no output, log or file of the node", async () => {
     const shown = await machine.run(
       `hypercore inspect --json files/app; hypercore exec files/app cat /proc/mounts
@@ -109,6 +117,7 @@ Deno.test("services use shares of a real NFS server and of Samba", async (t) => 
   await step(t, "a silent server blocks nothing else, and the service waits for its shares", async () => {
     await machine.run(`nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }'
       nft add rule inet cut in ip daddr ${SERVER} drop`);
+    await assert.rejects(machine.run("hypercore cp files/app:/four/new /root/new"), /does not respond/);
     await machine.run("systemctl restart hypercore");
     await up(machine, "plain", PLAIN);
     assert.match(await machine.run("hypercore check || true"), /^(OK|WARNING|CRITICAL)/);

@@ -5,6 +5,7 @@ import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { howToLeave, namedNode, pinnedDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { exclusiveShares } from "../../../spec/shares.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
 import { isInSyncOn, loweredWarning, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf, type MirrorCopy, type Register } from "../../../storage/volumes/core/register.ts";
@@ -140,6 +141,7 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
           : mirrorWarnings(volume, outvoted)
       ),
       ...groups.flatMap(groupWarnings),
+      ...shareWarnings(groups),
       ...downApplicationWarnings(snapshot, lost),
       ...(snapshot.homes ?? []).filter(({ nodeId }) => ids.has(nodeId)).map(({ application, project }) =>
         `${application} loses its home node; to choose a new home node, run ${
@@ -417,6 +419,21 @@ function groupWarnings({ volumes }: GroupPlan): string[] {
   const names = someOf(volumes.map(({ register }) => register.name));
   return [
     `volumes ${names} are used together, but their data may be from DIFFERENT points in time; if they must match, restore a backup afterwards`,
+  ];
+}
+
+/** Returns a warning if workloads that write to a share start again, because nothing stops their old instances. */
+function shareWarnings(groups: readonly GroupPlan[]): string[] {
+  const names = groups.flatMap(({ workloads }) => workloads)
+    .filter(({ workload, obstacle }) =>
+      obstacle === undefined && exclusiveShares(workload.request).length > 0
+    )
+    .map(({ workload }) => workload.name);
+  if (names.length === 0) return [];
+  return [
+    `a network share cannot reject the old instance of ${
+      someOf(names)
+    }; first turn the lost machine off, or two instances may write there`,
   ];
 }
 

@@ -35,6 +35,14 @@ Deno.test("only nodes that are named and not alive are declared lost", () => {
   assert(!planLoss(sceneWithout(3, "n1"), ["n1"]).overridesMajority);
 });
 
+Deno.test("the plan warns that a share does not reject its old writer", () => {
+  const scene = sceneWithout(3, "n1");
+  const share = { type: "share", source: "nfs://nas/films" };
+  scene.run("media/writer.1", { mounts: [share] });
+  scene.run("media/reader.1", { mounts: [{ ...share, readOnly: true }] });
+  assert.match(planLoss(scene, ["n1"]).warnings.join(), /old instance of media\/writer.1; first turn .* off/);
+});
+
 Deno.test("a new generation begins only if the lost nodes were the majority of the voters", () => {
   const scene = sceneWithout(7, "n1", "n2");
   scene.volume("pg");

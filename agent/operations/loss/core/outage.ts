@@ -5,6 +5,7 @@
  * @module
  */
 import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { exclusiveShares } from "../../../spec/shares.ts";
 import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import { ownerOf } from "./findings.ts";
@@ -125,7 +126,23 @@ function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
     ...workloads.filter(({ formerNodeId = "" }) => isDown(snapshot.nodes.get(formerNodeId))).map((each) => (
       { workload: each, nodeId: each.formerNodeId!, ...starting(snapshot, each.nodeId!) }
     )),
+    ...missingWriters(workloads, down),
   ];
+}
+
+/**
+ * Returns the replicas that write to a share and that no node reports, while a node whose workloads are unknown
+ * is down. They may be running on that node, so they wait for it.
+ */
+function missingWriters(workloads: readonly WorkloadInfo[], down: readonly NodeInfo[]) {
+  // A node's version is part of the same published state as its workloads.
+  const unknown = down.find(({ version }) => version === "");
+  if (unknown === undefined) return [];
+  const text = `waiting, because it writes to a share and may be running on ${unknown.name}`;
+  return workloads.filter(({ nodeId, request }) =>
+    nodeId === undefined && exclusiveShares(request).length > 0
+  )
+    .map((workload) => ({ workload, nodeId: unknown.id, outcome: "waits" as const, text }));
 }
 
 /**
@@ -146,11 +163,13 @@ function predictedOutcomesOf(
 }
 
 function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
-  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, afterMs = 0 } = predicted;
+  const { workload: { volumes, state, request, nodeId: home }, nodeId, outcome, afterMs = 0 } = predicted;
   const reason = predicted.reasonNow ?? predicted.reason;
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
-  if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
+  const isTakenOver = register !== undefined && snapshot.nodes.get(register.holder)?.life === "live";
+  // A writer of a share keeps waiting for its node, even after other services have taken its volumes along.
+  if (home === nodeId && isTakenOver && exclusiveShares(request).length === 0) {
     // A live node has already taken over the workload's volumes from the failed node. The workload starts
     // there, unless a volume has fewer than its minimum number of copies.
     const short = volumes.map(({ register }) => register)

@@ -25,6 +25,7 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
   const web = (scene: Scene, fields = {}, info = {}) => scene.run("shop/web.1", fields, info);
   const plain = (scene: Scene, fields = {}, backups = {}, info = {}) =>
     scene.run("shop/db.1", fields, { volumes: [scene.volume("pg", backups)], ...info });
+  const share = { type: "share", source: "nfs://nas/films" };
   const rows: [RegExp, (scene: Scene) => unknown][] = [
     [/^switches: starting on another node$/, web],
     [/^serves/, (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" })]],
@@ -46,6 +47,14 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
     ],
     [/^switches: failing over to the copy on n2/, (s) => mirrored(s).workload.nodeId = undefined],
     [/^switches: starting on n2$/, (s) => takeOver(mirrored(s))],
+    [
+      /^waits: .* it writes to the share nfs:\/\/nas\/films/,
+      (s) => takeOver(mirrored(s, { mounts: [{ type: "volume", source: "pg" }, share] })),
+    ],
+    [
+      /^waits: .* it writes to a share and may be running on n1$/,
+      (s) => [web(s, { mounts: [share] }, { nodeId: undefined }), s.set(["n1"], { version: "" })],
+    ],
     [/^waits: waiting until volume pg has 2 copies$/, (s) => takeOver(mirrored(s, {}, 2))],
     [/^waits: .* no other copy in sync/, (s) => mirrored(s).copies[1].isInSync = false],
     [/^waits: waiting for its data on n1 \(volume pg has no backup on another node\)$/, plain],
