@@ -187,7 +187,7 @@ Deno.test("beside a writer, mirrored services fail over as usual", async () => {
   await media.untilLeft("reader", failed);
   const withConfig = await media.untilLeft("neighbor", failed);
   assert.ok((await media.nodesOf("writer")).every((node) => node === failed));
-  assert.match(await media.cli("check"), /writer is waiting, because it writes to the share/);
+  assert.match(await media.cli("check"), /writer is waiting, because it writes to a share/);
   await media.declareLost(failed);
   assert.equal(await media.untilLeft("writer", failed), withConfig);
 });

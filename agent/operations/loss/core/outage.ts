@@ -138,11 +138,10 @@ function missingWriters(workloads: readonly WorkloadInfo[], down: readonly NodeI
   // A node's version is part of the same published state as its workloads.
   const unknown = down.find(({ version }) => version === "");
   if (unknown === undefined) return [];
-  const text = `waiting, because it writes to a share and may be running on ${unknown.name}`;
   return workloads.filter(({ nodeId, request }) =>
     nodeId === undefined && exclusiveShares(request).length > 0
   )
-    .map((workload) => ({ workload, nodeId: unknown.id, outcome: "waits" as const, text }));
+    .map((workload) => ({ workload, nodeId: unknown.id, ...waitingWriter(unknown.name) }));
 }
 
 /**
@@ -167,9 +166,8 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
   const reason = predicted.reasonNow ?? predicted.reason;
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
-  const isTakenOver = register !== undefined && snapshot.nodes.get(register.holder)?.life === "live";
-  // A writer of a share keeps waiting for its node, even after other services have taken its volumes along.
-  if (home === nodeId && isTakenOver && exclusiveShares(request).length === 0) {
+  if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
+    if (exclusiveShares(request).length > 0) return waitingWriter(name);
     // A live node has already taken over the workload's volumes from the failed node. The workload starts
     // there, unless a volume has fewer than its minimum number of copies.
     const short = volumes.map(({ register }) => register)
@@ -191,6 +189,13 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
     ? ""
     : ` (within seconds, or after ${after} if ${name} is still running the service without its agent)`;
   return { outcome: "switches", text: `failing over to the copy on ${mirrors}${wait}${caveat}` };
+}
+
+function waitingWriter(nodeName: string): Next {
+  return {
+    outcome: "waits",
+    text: `waiting, because it writes to a share and may be running on ${nodeName}`,
+  };
 }
 
 function starting(snapshot: Snapshot, nodeId: string): Next {

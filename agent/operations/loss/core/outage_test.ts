@@ -48,7 +48,7 @@ Deno.test("an outage says for each kind of workload what happens next", () => {
     [/^switches: failing over to the copy on n2/, (s) => mirrored(s).workload.nodeId = undefined],
     [/^switches: starting on n2$/, (s) => takeOver(mirrored(s))],
     [
-      /^waits: .* it writes to the share nfs:\/\/nas\/films/,
+      /^waits: .* it writes to a share and may be running on n1$/,
       (s) => takeOver(mirrored(s, { mounts: [{ type: "volume", source: "pg" }, share] })),
     ],
     [
