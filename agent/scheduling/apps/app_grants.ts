@@ -18,7 +18,7 @@ export const MAX_GRANTS = 256;
 export interface GrantsContext {
   nodeId: string;
   store: Pick<AppStore, "folders" | "allDirectories" | "putDirectories">;
-  core: Pick<ClusterCore, "nodes">;
+  core: Pick<ClusterCore, "nodes" | "isMember">;
   locks: Pick<AppLocks, "take">;
 }
 
@@ -37,7 +37,7 @@ export function checkGrants(
 ): void {
   const [grant] = clusterGrants(template);
   if (grant === undefined) return;
-  requireUpgraded(core.nodes(), { action, feature: `"${grant}"` });
+  requireUpgraded(core, { action, feature: `"${grant}"` });
   requireClusterGrants(template, {
     application,
     granted: [...store.folders(application).grants, ...pending],

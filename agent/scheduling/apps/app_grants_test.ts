@@ -50,16 +50,17 @@ Deno.test("the cluster stores only a limited number of grants, and none for a si
 Deno.test("the socket is rejected until all members are upgraded, even those that are down", () => {
   const node = (name: string, life: NodeSummary["life"], tags = {}) => {
     const header = create(NodeStateResponseSchema, { tags });
-    return fake<NodeSummary>({ name, life, header, kind: "hypercore", isSelf: false });
+    return fake<NodeSummary>({ id: name, name, life, header, kind: "hypercore", isSelf: false });
   };
   const check = (nodes: NodeSummary[]) => {
     const deployment = { application: "edge", action: 'deploy "edge"', pending: ["docker-socket"] };
-    checkGrants(PROXY, { ...newContext(), ...deployment, core: { nodes: () => nodes } });
+    const core = { nodes: () => nodes, isMember: (id: string) => id !== "n3" };
+    checkGrants(PROXY, { ...newContext(), ...deployment, core });
   };
   const harmless = [node("n2", "live", { [TAG.featureLevel]: "1" }), node("n3", "left")];
   check(harmless);
   assert.throws(
-    () => check([...harmless, node("n4", "live"), node("n5", "failed")]),
-    /first upgrade n4, n5$/,
+    () => check([...harmless, node("n4", "live"), node("n5", "failed"), node("n6", "left")]),
+    /first upgrade n4, n5, n6$/,
   );
 });

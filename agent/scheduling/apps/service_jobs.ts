@@ -54,7 +54,7 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   locks: Pick<AppLocks, "take">;
   dataGuard: Pick<DataGuard, "check">;
-  core: Pick<ClusterCore, "replicas" | "list" | "nodes">;
+  core: Pick<ClusterCore, "replicas" | "list" | "nodes" | "isMember">;
   calls: Pick<WorkloadCalls, "stopReplica">;
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;

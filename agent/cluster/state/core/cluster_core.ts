@@ -432,6 +432,11 @@ export class ClusterCore {
     return this.#reads.root(nodeId);
   }
 
+  /** Reports whether the records list a node as a member, even if its agent is stopped. False once it was revoked. */
+  isMember(nodeId: string): boolean {
+    return new Set(this.#context.requests.memberIds()).has(nodeId);
+  }
+
   /** Further read-only queries of the cluster state, which the incident history needs. */
   get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds" | "reportedWorkloads"> {
     return this.#reads;

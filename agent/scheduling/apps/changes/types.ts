@@ -37,7 +37,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;
-  core: Pick<ClusterCore, "isStopped" | "nodes" | "replicas" | "hasMajority" | "unreachable">;
+  core: Pick<ClusterCore, "isStopped" | "isMember" | "nodes" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of" | "used">;
   folders: Pick<DirectoryRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;

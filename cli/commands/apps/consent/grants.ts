@@ -3,12 +3,14 @@
  * agent/spec/grants.ts. The user's answer comes from `grantConsent`, before {@linkcode giveGrants} is called.
  */
 
+import { Code, ConnectError } from "@connectrpc/connect";
 import { allowCommand, entryFor, isClusterGrant } from "../../../../agent/node/root_access.ts";
 import { namedNode, unpinnedPaths } from "../../../../agent/spec/directories.ts";
 import { clusterGrants } from "../../../../agent/spec/grants.ts";
 import { nodeGrants } from "../../../../agent/spec/host/host_privileges.ts";
 import { AppService, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
+import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
@@ -100,7 +102,11 @@ export async function giveGrants(grants: readonly Grant[], mounting: Mounting): 
   if (ofNode.length > 0) undo.defer(await rootAccess(mounting)!.allow(ofNode).catch(api.failure(action)));
   if (ofCluster.length > 0) {
     const apps = api.client(AppService);
-    await apps.changeGrants({ added: ofCluster }).catch(api.failure(action));
+    await apps.changeGrants({ added: ofCluster }).catch((error) => {
+      if (ConnectError.from(error).code !== Code.Unimplemented) return api.failure(action)(error);
+      const reason = "Docker's socket and network shares need a newer release of Hypercore on every node";
+      throw new CommandError(`${action}: ${reason}; first upgrade the nodes`);
+    });
     undo.defer(async () => {
       await apps.changeGrants({ removed: ofCluster }).catch(() => {
         const warning = `warning: these grants remain: ${
