@@ -16,6 +16,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { ClusterConfig } from "../../config.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 import { absentWriterReason, exclusiveShares } from "../../spec/shares.ts";
 import type { ShareWriters } from "../../workloads/context.ts";
 import type { Workload } from "../../workloads/workload.ts";
@@ -82,7 +83,8 @@ export class ClusterShareWriters implements ShareWriters {
     };
     await retry(informAll, { giveUpAfterMs: SILENCE_MS, pause: () => sleep(ASK_AGAIN_MS, signal) });
     if (config.quorum !== "any" && !core.hasMajority) {
-      throw refusal(workload, "this node reaches no majority of the members, and they may start it too");
+      const remedy = `start the other nodes or, if they are off for good, ${adviseNodeLost()}`;
+      throw refusal(workload, `this node reaches no majority, which may start it too; ${remedy}`);
     }
     this.requireAlone(workload, { needsAllReports: false });
   }

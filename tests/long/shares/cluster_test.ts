@@ -91,6 +91,7 @@ Deno.test("services with shares in a cluster", async ({ step }) => {
       assert.equal(new TextDecoder().decode(files![0].data), OPTIONS.o);
     }
     assert.doesNotMatch(await cli("volume list"), /films/);
+    assert.match(await cli("backup site", { code: 1 }), /backups leave out cifs:\/\/nas\/media/);
     await cli("remove site --purge --yes");
   });
 

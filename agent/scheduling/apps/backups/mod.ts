@@ -71,7 +71,11 @@ export class AppBackups {
     }
     this.#requireKnown(name);
     const volumes = this.#options.restorePoints.currentVolumes(name);
-    if (volumes.length === 0) throw refusal(action, "precondition", "it has no volumes");
+    if (volumes.length === 0) {
+      const excluded = this.#directories(name);
+      const note = excluded.length > 0 ? ` on the nodes, and backups leave out ${excluded.join(", ")}` : "";
+      throw refusal(action, "precondition", `it has no volumes${note}`);
+    }
     requireUsable(volumes, { ...this.#options, application: name, action });
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
