@@ -86,8 +86,7 @@ const LABELS = {
     services.cart.loadbalancer.sticky.cookie.name=cart
     services.cart.loadbalancer.sticky.cookie.httpOnly=true
     services.cart.loadbalancer.sticky.cookie.secure=true
-    services.cart.loadbalancer.sticky.cookie.sameSite=none
-    services.cart.loadbalancer.sticky.cookie.maxAge=60`,
+    services.cart.loadbalancer.sticky.cookie.sameSite=none`,
 };
 
 export const TRAEFIK_FLAGS = [

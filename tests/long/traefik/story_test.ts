@@ -207,7 +207,8 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
     assert.notEqual(code, 0);
     await n1.run(
       `(cd edge; hypercore down --to-docker --with wiki --with /srv/blog --yes --grant network:edge)
-      for name in edge blog wiki; do (cd $name; docker compose up -d); done`,
+      (cd edge; docker compose up -d)
+      for name in wiki blog; do (cd $name; docker compose up -d --force-recreate); done`,
     );
     const address = TestLan.address(0);
     for (const site of ["news", "wiki"]) await untilServed(site, { release: 2, address });
