@@ -319,9 +319,9 @@ async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<vo
  */
 async function checkNewIngress({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
   if (entry === undefined) return;
-  // In a cluster, another member may legitimately have the floating address already. That is known only once
-  // the members' states have arrived, so the check for an address conflict is postponed until the ingress
-  // starts.
+  // If this node is in a cluster, another member may legitimately hold the floating IP address already. The
+  // agent cannot tell before it has received the members' states, so it then checks for an address conflict
+  // later, when the ingress starts.
   const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld: () => hasCluster });
 }

@@ -47,7 +47,8 @@ export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
  */
 export class RootAccess {
   /**
-   * The allowlist entries that the methods take and return are path entries, and apply only to `application`.
+   * The methods handle the node's allowlist of host paths. The entries that they take and return apply only
+   * to `application`.
    */
   constructor(private readonly dataDir: string, private readonly application: string) {}
 

@@ -360,7 +360,8 @@ export class Queries {
         },
         onDone: () => {
           this.#voting = false;
-          // Unlike a Serf agent, this node keeps its name if no member responds, because a lost packet must not stop a node.
+          // Give up this node's name if most of the members that responded assign it to another node. Unlike
+          // upstream Serf, keep the name if no member responded, because a lost packet must not stop a node.
           if (answers > 0 && votes < Math.floor(answers / 2) + 1) emit({ kind: "name-lost", votes, answers });
         },
       },

@@ -251,7 +251,10 @@ export class TaskNamespace implements AsyncDisposable {
     }
   }
 
-  /** Removes the mounts of {@linkcode adapt}. Idempotent; garbage collection removes mounts that remain after a failure. */
+  /**
+   * Unmounts the container's image layers that {@linkcode adapt} mounted for its user namespace. Idempotent.
+   * If this fails, garbage collection removes the mounts later.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     const mounted = this.#mounted;
     this.#mounted = undefined;

@@ -75,7 +75,7 @@ export class EngineBench implements AsyncDisposable {
    * directory.
    */
   allowedMounts?: string[];
-  /** Called before each step of the current engine; an exception fails the step. */
+  /** Test hook that is called before each step of a container operation. If it throws, the step fails. */
   observe?: EngineContext["observe"];
   engine!: ContainerdEngine;
   io!: ContainerIo;

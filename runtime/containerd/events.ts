@@ -125,8 +125,9 @@ async function publishUntil(client: EventSource, topic: string, signal: AbortSig
 }
 
 /**
- * Payload of the marker event, which is published only to detect that a subscription is active. containerd
- * accepts only payloads of known types.
+ * Payload of a dummy event that the agent sends through containerd. When the event comes back, the agent
+ * knows that its subscription is active. The payload imitates a container creation, because containerd
+ * accepts only known types.
  */
 const MARKER = anyMessage(
   ContainerCreateSchema,

@@ -142,8 +142,8 @@ async function listSmallTree(
     timeoutMs: Infinity,
     signal,
   }).catch((error) => {
-    // Even a small number of paths can exceed the output limit if they are long. Treat that like a large
-    // tree.
+    // Even a few paths can exceed the output limit if they are long. Handle this in the same way as a
+    // directory tree that has too many files to sync one by one.
     if (error instanceof OutputTooLong) return { code: 1, stdout: "" };
     throw error;
   });

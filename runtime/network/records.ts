@@ -49,7 +49,10 @@ export class NetworkRecords {
     await writeAtomically(path, JSON.stringify(record), { draft: `${path}.tmp`, isVolatile: true });
   }
 
-  /** Returns the record of a container. Treats a malformed file as the record of a partially created network. */
+  /**
+   * Reads the stored description of a container's network. If the file is malformed, the network is reported
+   * as partially created.
+   */
   async read(id: string): Promise<NetworkRecord | undefined> {
     const text = await readIfExists(this.#path(id));
     if (text === undefined) return undefined;

@@ -216,7 +216,8 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
       cgroupsPath: `/${context.containerdNamespace}/${request.id}`,
       namespaces: namespacesOf(request, context),
       ...(seccomp !== undefined && { seccomp }),
-      // crun makes all mounts private by default, so a restarted agent could not replace Docker's socket.
+      // Let the host's mounts propagate into the container, so that a restarted agent can mount a new Docker
+      // socket there. By default, crun makes all mounts private, which would prevent that.
       ...request.mounts?.some(({ type }) => type === "docker-socket") && { rootfsPropagation: "rslave" },
       sysctl: { ...(hasOwnNetwork && DEFAULT_SYSCTLS), ...request.sysctls },
       maskedPaths: request.security?.hasUnconfinedPaths ? [] : [...MASKED_PATHS],

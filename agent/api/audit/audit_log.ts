@@ -216,9 +216,10 @@ export class Refusals {
     const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
     this.#clients.set(refused.who, periods);
     const hasCapacity = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
-    // Repeated refusals are normally summarized in one audit entry. If a client has too many kinds of them,
-    // still give a separate entry to a call that names its target. Such a call has reached the service and
-    // may have had an effect. The token's rate limits bound the number of these entries.
+    // Repeated refusals are normally summarized in one audit entry per client and kind of call, with a limit
+    // on the number of kinds. Beyond that limit, a refused call that names its target gets its own entry,
+    // because it reached the service and may have had an effect. The token's rate limits bound the number of
+    // these entries.
     if (!hasCapacity && refused.object) return refused;
     const entry = hasCapacity ? refused : { ...refused, from: OTHERS, call: OTHERS };
     const known = periods.get(keyOf(entry));

@@ -102,8 +102,8 @@ export interface ReportedDenial {
   /** The node that signed the revocation. */
   writer: string;
   /**
-   * The node whose response reported the revocation. This is recorded because a revoked node can forge a
-   * signer by creating a new identity, but can only respond under its real one.
+   * The node that told this node about the revocation. Unlike `writer`, it cannot be faked: a revoked node
+   * can sign a record with a newly created identity, but must use its real identity to respond to a call.
    */
   reporter: string;
 }

@@ -181,7 +181,8 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     signal,
     afterLeave,
     async joined(signal) {
-      // Check the known addresses too, because a power cut may have emptied Serf's snapshot.
+      // Find out whether this node has had peers before. Serf's snapshot file lists them, but a power cut may
+      // have emptied that file, so also check the stored member addresses.
       const hasPeers = membership.serf.formerMembers > 0 || options.members.knownAddresses.length > 0;
       if (joins.length === 0 && !hasPeers) return;
       const endMs = performance.now() + MAX_JOIN_WAIT_MS;

@@ -133,8 +133,9 @@ export class NodeLoss {
   }
 
   /**
-   * Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, and also if any node can
-   * still reach one of the named nodes.
+   * Returns the consequences of declaring the named nodes permanently lost, without changing anything; see
+   * {@linkcode declare}. Throws if any node can still reach one of them, or if {@linkcode planLoss} rejects
+   * the request.
    */
   async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
     const { snapshots, recordSync, core, nodeId } = this.#options;

@@ -15,7 +15,7 @@ export interface TimedWork {
   volumes: readonly string[];
   /** How long the caller waits for the work, in milliseconds. `Infinity` waits until the work finishes. */
   deadlineMs: number;
-  /** The deadline is counted from when this promise resolves. By default, it is counted from the start. */
+  /** If set, `deadlineMs` starts to count when this promise resolves. Otherwise it starts with the work. */
   begun?: Promise<void>;
   /** Aborts the work. Has no effect after the deadline. */
   signal: AbortSignal;

@@ -9,7 +9,7 @@ export interface HandOversOptions {
   serially(action: () => Promise<void>): Promise<void>;
   /** Opens new TLS listeners in all workers. */
   open(): Promise<void>;
-  /** Closes the listeners that were replaced. */
+  /** Closes the old TLS listeners after `open` has replaced them. */
   close(): Promise<unknown>;
   log: Pick<Log, "error">;
 }

@@ -45,8 +45,8 @@ export function mergeServices(
   const all = [...own, ...others];
   const names = new Set(all.map(({ name }) => name));
   return {
-    // Mark dependencies on absent services as optional. A dependency can be absent after `--no-deps`, or if
-    // it was a removed orphan.
+    // Mark a dependency as optional if the application does not contain the service that it names. That
+    // happens after `--no-deps`, or after an orphaned service was removed.
     services: all.map((service) => ({
       ...service,
       dependsOn: service.dependsOn.map((each) =>

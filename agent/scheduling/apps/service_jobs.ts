@@ -97,8 +97,8 @@ export class ServiceJobs {
     const [given] = application.services;
     const releases = revision.services;
     const before = releases.map(({ service }) => service!);
-    // Validate the job's settings as if they were a service's, but without the time to live, which only jobs
-    // may have.
+    // Remove the job's time to live, so that its other settings can be validated like those of a service.
+    // Services may not have a time to live.
     const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
     checkApplication({
       ...application,

@@ -77,7 +77,10 @@ export function translatedRoutes(
   });
 }
 
-/** Returns whether version 0.4.0 has deployed a service with domains or routes, which may come from labels. */
+/**
+ * Returns whether a service's routes may have been translated from its labels by version 0.4.0. That is
+ * possible if version 0.4.0 deployed the service, and the service has domains or routes.
+ */
 function mayBeTranslated(service: Service): boolean {
   return service.isListed === undefined && hasRoutes(service);
 }

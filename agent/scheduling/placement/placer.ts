@@ -157,7 +157,7 @@ export class Placer {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }
     requireClusterGrants(given);
-    // Errors of the request itself are reported immediately.
+    // Parse the request first, so that an invalid request fails before any node is chosen.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     if (isScheduled) checkPinnedImage(given);
     else checkClientDigest(given);

@@ -33,8 +33,8 @@ export interface DirectoryBackupOptions {
   /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
   whilePaused: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
   /**
-   * Whether workloads use the volumes, and must be paused for the final backup pass. If not, that pass has no
-   * time limit.
+   * Whether workloads use the volumes. If so, they are paused for a limited time while the last changes are
+   * backed up. If not, the backup has no time limit.
    */
   isUsed: boolean;
   /**

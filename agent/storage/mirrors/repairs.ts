@@ -28,8 +28,8 @@ const BYTES_PER_SECOND = 64 << 20;
  */
 export const RESYNC_BYTES_PER_SECOND = 256 << 20;
 /**
- * How long a copy can be unreachable, or fail to resync, before another node gets a replacement, in
- * milliseconds.
+ * How long a volume's copy can be unreachable, or fail to resync, before it is replaced by a new copy on
+ * another node, in milliseconds.
  */
 export const REPLACE_MS = 600_000;
 /**

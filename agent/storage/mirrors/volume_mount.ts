@@ -738,8 +738,9 @@ export class VolumeMount {
   }
 
   /**
-   * Unmounts the volume, and returns whether the unmount was clean. If the flush stalls, the volume stays
-   * open, so that its supervision can drop the mirror that causes the stall.
+   * Unmounts the volume, and returns whether the unmount was clean. If flushing the volume's writes times
+   * out, throws and still treats the volume as mounted, so that the mirror that blocks the flush can be
+   * dropped.
    */
   async #unmount(): Promise<boolean> {
     const { isOpen, dataPath } = this;

@@ -109,9 +109,9 @@ export function boundPaths(mounts: readonly ContainerMount[]): string[] {
 }
 
 /**
- * Returns the device and inode number of the directory that is currently mounted at each managed path, to
- * detect when it is replaced. Mount ids are unsuitable for this, because the kernel reuses them at once. An
- * inode number is not reused while a container has the directory mounted.
+ * Returns the device and inode number of what is mounted at each managed directory's path. A change in these
+ * numbers shows that the mount was replaced. Mount ids would not show that, because the kernel reuses them at
+ * once. An inode number is not reused while a container has the directory mounted.
  */
 function shownNow(): Map<string, string> {
   return new Map(

@@ -335,8 +335,8 @@ export class Leases implements AsyncDisposable {
         if (!isConfirmed(value, answers)) return true;
         this.#renewed(lease, value, { askedMs, leaseMs });
       });
-      // Tell the watchdog about the leases that have been renewed so far. Renewing the remaining ones may
-      // have to wait for slow voters.
+      // Tell the watchdog, which stops a volume's users when its lease expires, about the leases renewed so
+      // far. The remaining renewals may have to wait for slow nodes.
       if (open.length > 0) await this.#setFence();
     }
     // Find the volume leases that were not renewed although a majority of voters responded. Those voters

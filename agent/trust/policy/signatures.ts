@@ -27,8 +27,8 @@ export function requiredKeys({ permissions }: Policy, image: string): Readonly<R
 }
 
 /**
- * Returns the signature rules for an image, from a policy and from the permissive policies that are evaluated
- * in addition to it.
+ * Returns the rules about which keys must have signed an image. They come from `policy` and from its advisory
+ * policies, which only report violations.
  */
 export function requiredSignatures(
   policy: Policy,

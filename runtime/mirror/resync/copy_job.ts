@@ -146,7 +146,10 @@ export class CopyJob {
     });
   }
 
-  /** Copies one slice; see `Channel.copy`. Throws `exhausted` or `failed` after an error of a block node. */
+  /**
+   * Copies a batch of block ranges to the mirror that is being resynced; see `Channel.copy`. Returns how long
+   * the copying took, in milliseconds. Throws `exhausted` or `failed` if a QEMU block node reports an error.
+   */
   async copy({ ranges, ...limits }: Slice): Promise<number | undefined> {
     let busyMs = 0;
     while (ranges.length > 0) {

@@ -142,7 +142,10 @@ export class Batch {
     return { kind: "taken" };
   }
 
-  /** Moves a record from the table to the history of lost revisions, without leaving a tombstone. */
+  /**
+   * Removes a record from the table without leaving a tombstone. The removed version is kept, with `reason`,
+   * in the history of dropped versions.
+   */
   demote(record: SignedRecord, reason: string): void {
     this.#lose({ record, reason });
     this.#forget(record);

@@ -243,8 +243,8 @@ export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)
 }
 
 /**
- * Finds the nodes' subnet claims that overlap. Returns, for each claim that loses such a conflict, the id of
- * a node that wins.
+ * Finds overlaps among the subnets that nodes have claimed. Maps each claim that has to yield to the id of a
+ * node whose overlapping claim takes precedence.
  */
 function findRivals(sorted: readonly Entry[]): Map<SubnetClaim, string> {
   const rivals = new Map<SubnetClaim, string>();

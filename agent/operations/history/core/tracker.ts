@@ -312,9 +312,9 @@ function withOutage(
       downSinceMs: 0,
     };
   }
-  // Determine when the service's outage began, which is when its last replica was lost. If a node went
-  // silent, that was some time before now. If this agent was not running at the time, count the replicas that
-  // it has not heard of yet as lost too.
+  // Determine when the service's outage began, which is when its last replica was lost. That can be earlier
+  // than now, because a node's failure is detected with a delay. If this agent was not running during the
+  // failure, it also counts the replicas that it has no information about as lost.
   const isUnwatched = outageMs === 0 && causes.some((fault) => fault.isUnseen && isAboutNode(fault)) &&
     replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
   const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;

@@ -112,8 +112,8 @@ export class AppMemory {
   }
 
   /**
-   * Shortens the delays of all rollout steps after the system clock was set back. Otherwise they would last
-   * until the clock has caught up.
+   * Handles a system clock that was set back, by moving the times at which rollout steps may next run closer
+   * to `nowMs`. Otherwise the steps would wait until the clock has caught up.
    */
   limitDelays(nowMs: number): void {
     for (const step of this.#paced.keys()) this.#paced.set(step, nowMs + SLOW_START_MS);

@@ -52,8 +52,8 @@ export class SetTurns {
       const replica = workload.sourceRequest?.replica;
       return `${replica?.service} ${replica?.slot}`;
     });
-    // Leave out jobs, and replicas that are being added or removed. Only the replicas that keep serving must
-    // be stopped one at a time.
+    // Select the replicas that were already serving before the rollout, because only they must be stopped one
+    // at a time. Completed jobs do not count.
     const hasServed = (member: SetMember) =>
       member.some(({ id }) => rollout.servingIds.includes(id) && !hasCompleted(situation, id));
     this.#sets = [...sets, ...globalSets(releases)].map((members) =>

@@ -135,8 +135,8 @@ function dependsOn(
   directory: ManagedDirectory,
 ): boolean {
   if (node !== undefined && node !== directory.node!.name && node !== directory.node!.id) return false;
-  // A read-only mount of a parent directory does not count. For example, a monitor that reads all of /srv
-  // does not depend on a project there.
+  // Mounting a parent of the managed directory read-only is not a dependency on it. For example, a monitor
+  // that reads all of /srv does not depend on a project in /srv.
   return overlaps(path, directory.path) && (mayHaveData || isWithin(path, directory.path));
 }
 

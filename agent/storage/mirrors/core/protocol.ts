@@ -240,8 +240,8 @@ function* reconcile(
     const { mirror, stamp } = answer;
     const isEqual = answer === newest ||
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
-    // Do not overwrite a mirror that lacks writes yet. It is unusable while it is being overwritten, so it
-    // must first be removed from the volume's list of in-sync mirrors.
+    // Skip a mirror that has missed writes. Overwriting makes it unusable for a while, so that may happen
+    // only after it has been removed from the volume's list of in-sync mirrors.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
     // Normally the volume is mounted without a mirror whose comparison is slow. After a repeated file system
     // error, wait for the comparison. Otherwise each such error would keep a large mirror as a separate,

@@ -31,8 +31,9 @@ export function ownSharedVolumes({ known }: Pick<Deployment, "known">): string[]
 }
 
 /**
- * Returns the volumes that a migration from Docker mounts on the host for the projects that it migrates
- * later. Throws {@linkcode CommandError} if this node cannot mount one.
+ * Returns the volumes that this project shares with Docker projects that will be migrated later, each with
+ * the host path at which it will be mounted for them. Throws {@linkcode CommandError} if this node cannot
+ * mount one there.
  */
 export async function planSharedVolumes(deployment: Deployment): Promise<{ path: string; volume: string }[]> {
   const all = (deployment.options.sharedVolumes ?? []).map((volume) => ({

@@ -27,7 +27,7 @@ export async function holdRoots(
     const args = ["-e", HOLD, "--", ...roots];
     child = new Deno.Command("perl", { args, stdin: "piped", stdout: "piped", stderr: "null" }).spawn();
   } catch {
-    return stack; // A machine that is not a node may lack Perl. The containers then merely stop more slowly.
+    return stack; // Perl may be missing on a machine that is not a node. Continue without the helper process, which only makes Docker's containers stop faster.
   }
   stack.defer(async () => {
     await child.stdin.close();

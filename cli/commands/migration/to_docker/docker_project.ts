@@ -112,9 +112,9 @@ export async function volumeDestinations(
 }
 
 /**
- * Returns the Docker volume for a cluster volume that no created container mounts, creating it if needed. It
- * gets the name and labels by which Compose will find it when a service needs it. Returns undefined if an
- * earlier run already wrote the data to a directory.
+ * During a migration back to Docker, finds or creates the Docker volume for a cluster volume that none of the
+ * new Docker containers mounts. The Docker volume gets the name and labels that Compose expects. Returns
+ * undefined if an earlier attempt already wrote the data to a directory.
  */
 async function unmountedVolume(
   volume: string,

@@ -405,8 +405,8 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Returns whether a live node has evicted an instance. The eviction is part of the node's signed state, so
-   * it needs no witnesses.
+   * Returns whether a live node has evicted this workload instance, so that another node should run it. The
+   * node reports the eviction itself, in its signed state, so no other node has to confirm it.
    */
   #isEvicted({ nodeId, state }: Instance): boolean {
     return state.givenUp !== "" && this.#context.instances.isLive(nodeId);

@@ -194,7 +194,10 @@ export class FailureDetector {
     this.#confirm(watch);
   }
 
-  /** Watches a live node until it is heard from, because something suggests that it has failed. */
+  /**
+   * Starts to monitor a node that counts as live but may have failed. The monitoring ends at the node's next
+   * sign of life.
+   */
   check(view: NodeView): void {
     if (isWatchable(view) && !this.#watches.has(view.id)) {
       this.#add(view, "once");

@@ -41,8 +41,8 @@ interface Service {
    */
   ids: readonly string[];
   /**
-   * The instances that most recently served, and the instances that a rollback would restore. Empty while the
-   * service is down.
+   * The workload instances that most recently served the service's requests, and the instances that a
+   * rollback would restore. Empty while the service is down.
    */
   served: readonly Instance[];
 }
