@@ -85,6 +85,6 @@ export function fileIdOf(path: string): string {
     // Include the creation time, because file systems reuse the inode numbers of deleted files.
     return birthtime?.getTime() ? `${ino}-${birthtime.getTime()}` : "";
   } catch {
-    return ""; // the path alone identifies the file
+    return ""; // without an inode number, the file is identified by its path alone
   }
 }

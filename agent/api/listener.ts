@@ -52,7 +52,7 @@ export interface ApiListenerOptions {
   http2?: boolean;
   /** {@linkcode MAX_CONNECTIONS} by default. */
   maxConnections?: number;
-  /** {@linkcode HEAD_TIMEOUT_MS} by default. */
+  /** Timeout for receiving a request's head, in milliseconds. Defaults to {@linkcode HEAD_TIMEOUT_MS}. */
   headTimeoutMs?: number;
   /** {@linkcode IDLE_TIMEOUT_MS} by default. */
   idleTimeoutMs?: number;

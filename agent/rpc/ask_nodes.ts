@@ -4,7 +4,7 @@ import { Semaphore } from "../../runtime/lib/locks.ts";
 /** Maximum number of concurrent calls to nodes. */
 const MAX_ASKED = 16;
 
-/** A node as the cluster core lists it; see `NodeSummary`. */
+/** The fields of a node's `NodeSummary` that are needed to decide whether to call the node. */
 export interface KnownNode {
   id: string;
   name: string;

@@ -94,8 +94,8 @@ export interface FailoverFacts {
   /** Whether the workload has volumes, and all of them are mirrored. */
   isMirrored: boolean;
   /**
-   * Whether the workload has volumes. Defaults to whether the request names any, but a service's template
-   * does not list the volumes that its image declares.
+   * Whether the workload has volumes. By default, true if the workload's request lists a volume. That default
+   * misses volumes which only the image declares.
    */
   hasVolumes?: boolean;
   /** The workload's published status. Defaults to "running". */

@@ -319,8 +319,9 @@ export class WorkloadContext {
     await this.syncRoutes();
     if (address === undefined) return;
     const { proxy, drainMs, isRemoving } = this.options;
-    // Forwarded connections bypass the proxy and cannot be drained, so wait a fixed delay for clients to
-    // switch to another replica. Skip the delay if the whole application is being removed.
+    // Connections that the kernel forwards to the workload bypass the proxy and cannot be drained, so wait a
+    // fixed delay for clients to switch to another replica. Skip the delay if the whole application is being
+    // removed.
     if (isForwarded(spec) && !(spec.replica && isRemoving(spec.replica))) await this.pause(drainMs);
     await untilAborted(proxy.drain(address, Math.min(withinMs, MAX_DRAIN_MS)), this.closing.signal);
   }

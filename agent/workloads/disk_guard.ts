@@ -53,8 +53,8 @@ interface Reading {
 /** What a `DiskGuard` knows about one workload's disk usage. */
 interface DiskUsageRecord {
   /**
-   * When the workload's disk usage was last measured (the start of that measurement), and the most free space
-   * that the disk has had since then.
+   * The time at which the last measurement of the workload's disk usage began, and the highest free space
+   * seen on the disk since that time.
    */
   since: Reading;
   /**

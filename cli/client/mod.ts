@@ -88,7 +88,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
 
 /** The transports for connecting to an agent, directly or through ssh. */
 interface Route extends Pick<Api, "address"> {
-  /** Returns the connection that supports all calls. */
+  /** Returns the HTTP/2 connection to the agent, which supports every kind of API call. */
   http2(): Promise<Http2Api>;
   /** Transport that loads faster, for an agent on this machine. */
   local?: Transport;

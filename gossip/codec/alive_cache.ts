@@ -99,8 +99,8 @@ export class AliveCache {
     const own = this.#keep(bytes, start, end);
     const message = decodeAlive(this.#reader.reset(own, 1), this.#common);
     const encoded = encodeAlive(message);
-    // If the received bytes differ from this node's own encoding of the message, use the own encoding, so
-    // that unknown fields are neither stored nor forwarded.
+    // If encoding the decoded message again gives different bytes, cache those bytes and discard the received
+    // ones, so that unknown fields are neither stored nor forwarded.
     if (!equalBytes(encoded, own)) return this.of(message);
     return this.#alive[slot] = this.#make(message, own);
   }

@@ -425,7 +425,10 @@ export type PrimaryState =
 export interface PassOptions {
   /** Rate limit of the data that a resync sends, or that a comparison reads. */
   bytesPerSecond: number;
-  /** Called after each batch of data. The resync or comparison waits for as long as this returns true. */
+  /**
+   * Polled after each batch of data. A resync or comparison of volume copies pauses for as long as this
+   * returns true.
+   */
   isPaused?(): boolean;
   /**
    * Timeout in milliseconds for the resync of an unmounted volume. Applies only if the resync has to compare

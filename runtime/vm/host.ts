@@ -83,7 +83,10 @@ export class VmHost {
     return { ...await this.check(selection), boot: await this.prepareGuest(selection.kernel, guest) };
   }
 
-  /** Like {@linkcode resolve}, but only checks that the kernel's file exists, without building boot files. */
+  /**
+   * Checks that this node can run a virtual machine with the selected VMM and kernel, and returns the
+   * programs to use. Unlike {@linkcode resolve}, it does not build the boot files.
+   */
   async check(selection: VmSelection): Promise<Omit<ResolvedVm, "boot">> {
     const { provider, kernel } = selection;
     const driver = DRIVERS[provider];

@@ -35,7 +35,10 @@ const FIND_LINKS =
 const OVERLAY_WORK = "work";
 /** Exit codes of rsync that are expected while the source is still being written. */
 const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
-/** Options of rsync for {@linkcode LiveCopyOptions.omitsSetuidAndDevices}. */
+/**
+ * Options that keep rsync from copying device files, setuid bits and file capabilities. See {@linkcode
+ * LiveCopyOptions.omitsSetuidAndDevices}.
+ */
 const WITHOUT_SETUID_AND_DEVICES = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
 /**

@@ -58,8 +58,8 @@ interface Known {
    */
   admitted?: string;
   /**
-   * When to check again that the node's accepted agent process is not a clone, in monotonic milliseconds.
-   * Absent once a call back to the node's gossip address has confirmed that.
+   * When to call the other node's gossip address again, to verify that the accepted agent process is not a
+   * clone of that node, in monotonic milliseconds. Absent once such a call has succeeded.
    */
   recheckAtMs?: number;
   /** Id of the agent instance that was most recently rejected as a clone. */

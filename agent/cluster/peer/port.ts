@@ -270,7 +270,8 @@ export class PeerPort implements AsyncDisposable {
       timeoutMs: Math.max(0, limits.handshakeMs - spentMs),
       signal: this.#closing.signal,
     }).catch((error) => {
-      // Nothing awaits this method, so it must not reject. If the connection is already lost, the error is not a `HandshakeError`.
+      // Handle every error here, because nothing awaits this method. The error is a `HandshakeError` unless
+      // the connection was already lost.
       const isRefusal = error instanceof HandshakeError;
       if (!isRefusal) socket.destroy();
       if (handshake.place.isEvicted) return;

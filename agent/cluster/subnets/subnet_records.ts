@@ -75,7 +75,10 @@ export class SubnetRecords {
     return this.#records.remove(SUBNET_PREFIX + nodeId);
   }
 
-  /** Returns a claim to a free subnet without storing it. Throws `invalid` or `exhausted`. */
+  /**
+   * Picks a free subnet for a node, and returns the claim that would reserve it. Does not store the claim.
+   * Throws `invalid` or `exhausted`.
+   */
   choose(request: Omit<SubnetRequest, "$typeName">): Claim {
     const needs = this.#needsOf(request);
     const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });

@@ -41,7 +41,10 @@ export class NodeProbes {
     this.#options = options;
   }
 
-  /** Probes from a workload's network: the node's name server, a virtual address, and these published ports. */
+  /**
+   * Tests whether workloads on this node can reach the node's DNS server, a service's virtual address, and
+   * the given published ports.
+   */
   async ofOwnNetwork(publishedPorts: readonly number[]): Promise<ProbeResult[]> {
     const { network } = this.#options;
     if (network === undefined) return [];

@@ -63,7 +63,7 @@ export function dashboardService(
 /** Filters changes of the cluster state by the scope of a client's token. */
 class ScopedChanges {
   readonly #scope: Scope;
-  /** Ids of the workloads in the scope. */
+  /** Ids of the workloads that the client's token may see. */
   readonly #ids = new Set<string>();
 
   constructor(scope: Scope) {

@@ -138,9 +138,9 @@ class Peer {
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
       const { session } = await untilAborted(this.#dial(), signal);
-      // Count this connection attempt towards the limit only if the new session still has free streams. If
-      // other waiting requests have used them all, the session works, and one client's burst must not make
-      // the requests behind it fail.
+      // Count this attempt towards `MAX_DIALS` only if the new session has free streams. A session that other
+      // waiting requests have already filled is not a failed one, and a burst of requests must not make later
+      // requests fail.
       if (session.streams < MAX_STREAMS) dialled++;
     }
   }

@@ -61,9 +61,9 @@ export class Balancer {
   }
 
   /**
-   * Must be called before a request or connection is sent to the chosen replica. If the replica was ejected
-   * after failures, this request serves as its only retry. Other requests keep avoiding the replica, so that
-   * they do not all wait for a timeout.
+   * Must be called before a request or connection is sent to the chosen replica. If the replica is ejected
+   * after failures, this request tests whether it has recovered. Other requests keep avoiding the replica
+   * meanwhile, so that they do not all wait for a timeout.
    */
   use(load: Load): void {
     if (load.failures > 0) this.failed(load);

@@ -272,7 +272,7 @@ export class UpstreamPool {
     conn.deadlineMs = deadlines.nowMs + limits.upstreamIdleTimeoutMs;
     this.#leave(conn);
     target.idle.push(conn);
-    // The read for the next response also detects a disconnect of the upstream.
+    // Start reading while the connection is idle, so that the pool notices if the upstream disconnects.
     source.readAhead().then(conn.onIdleRead, conn.onIdleRead);
   }
 

@@ -56,8 +56,8 @@ export interface Spread extends Disposable {
    */
   counts(): ReadonlyMap<string, number>;
   /**
-   * Records that the replica is being started on a node. Returns the limit on the service's other replicas on
-   * that node, which is sent with the start request.
+   * Records that the replica is being started on a node. Returns how many other replicas of the service that
+   * node may have. This limit is sent to the node with the start request.
    */
   choose(nodeId: string): SiblingLimit;
   /**

@@ -138,7 +138,8 @@ export class VolumeNodes {
   #primaries(volume: string): { nodeId: string; nodeName: string }[] {
     const { volumeRecords, view } = this.#options;
     const recorded = volumeRecords.holders(volume);
-    // The record of a new volume may arrive later than the state of the workload that uses it.
+    // If no record names the volume's primary, look for a workload that uses the volume. A new volume's
+    // record may reach this node later than the workload's state.
     const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
     // Ignore a workload on an unreachable node if its volume has been removed. The workloads of a node that
     // was declared lost can still be listed after its volumes were discarded.

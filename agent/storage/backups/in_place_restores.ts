@@ -315,8 +315,8 @@ export class InPlaceRestores implements AsyncDisposable {
 }
 
 /**
- * Extracts from the reports of all primaries in a restore their consent to switch each volume to its restored
- * data. Throws `invalid` if one is malformed.
+ * Extracts the offers from the reports that the volumes' primaries send during a restore. In an offer, a
+ * primary agrees to switch a volume to the restored data. Throws `invalid` if an offer is malformed.
  */
 function offersIn(reports: readonly JointReport[]): Offer[] {
   return reports.flatMap(({ offers }) => offers.map(plain)).map(({ register, ...offer }) => {

@@ -64,7 +64,7 @@ export function copyService(
       return await work(files.get(copyId).mirror, value);
     }, { signal: call.signal });
   };
-  /** Throws unless all workloads of the volumes are stopped for a move to the node `to`. */
+  /** Throws unless every workload that uses one of these volumes is stopped for a move to the node `to`. */
   const requireHold = (names: readonly string[], to: string) => {
     const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
     const isHeld = (name: string) =>

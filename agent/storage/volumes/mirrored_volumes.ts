@@ -106,12 +106,12 @@ export interface MirroredVolumes {
    */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
   /**
-   * Applies the mirror settings of a workload that is yet to be deployed, while the volume's current
-   * workloads still run. The conversion to a disk image restarts them once. Resolves when the requested
-   * `min_copies` is in force.
+   * Turns on mirroring for the volumes of a workload that is yet to be deployed, while their current
+   * workloads still run. Those workloads are restarted once, when a volume is converted to a disk image.
+   * Resolves when the requested `min_copies` is in force.
    *
-   * Skips small volumes. {@linkcode configure} converts them when the new workload starts, which needs no
-   * additional restart.
+   * Skips small volumes. {@linkcode configure} converts a small volume when the new workload starts, which
+   * needs no additional restart.
    */
   convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void>;
   /**

@@ -103,8 +103,8 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
  * field.
  */
 function checkTemplate({ section, template }: ServiceDraft): void {
-  // Leave read-only bind mounts out of this validation if they may still be replaced with copies of the
-  // files. If an invalid one remains a bind mount, the agent rejects it later.
+  // Do not validate read-only bind mounts yet if the deployment may replace them with copies of their files.
+  // Any that remain bind mounts are validated later by the agent.
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
   )

@@ -14,7 +14,7 @@ export function shellWords(text: string): { words: string[]; operator?: string }
     if (/^['"]$/.test(part)) throw new Error("a quote is not closed");
     if (/^[;&|<>]$/.test(part)) {
       operator = part;
-      // The number in `2>` belongs to the operator.
+      // In `2>`, the number is part of the shell's redirection operator, so it is not a word.
       if (part === ">" && /^\d+$/.test(word ?? "")) word = undefined;
       break;
     }

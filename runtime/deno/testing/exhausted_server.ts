@@ -10,7 +10,7 @@ import { keepAccepting } from "../keep_accepting.ts";
 /** Number of event loop iterations in which the server tries to accept the first connection. */
 const TURNS = 100;
 
-// Install a signal handler at the start, as the agent does.
+// Install a signal handler first, so that this test process is set up like the agent.
 Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
 
 const server = net.createServer((socket) => {

@@ -26,7 +26,10 @@ export class MemoryBlockStore implements BlockStore {
    * store.
    */
   reaches = (_other: MemoryBlockStore, _key: string) => true;
-  /** See {@linkcode Exports.stepMs}. Applies to the copies that are first used afterwards. */
+  /**
+   * Duration of one step of a simulated resync, in milliseconds; see {@linkcode Exports.stepMs}. A change
+   * does not affect volume copies that are already in use.
+   */
   stepMs: number | undefined;
   /** The images on the simulated disk, each by the id of the copy that created it. */
   protected images = new Map<string, MemoryImage>();

@@ -98,8 +98,8 @@ export interface InstanceLookups {
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
   /**
-   * Returns whether a node has announced that it is on the majority or the minority side of a network
-   * partition. This rank is the default for the workload instances on that node.
+   * Returns a node's rank: whether it has announced that it is on the majority or the minority side of a
+   * network partition. Workload instances on that node have this rank by default.
    */
   rank(nodeId: string): Rank;
 }

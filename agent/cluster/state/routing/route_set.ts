@@ -31,7 +31,8 @@ export interface PortTable {
   served?: readonly ServedPort[];
   publishers: readonly Publisher[];
   /**
-   * Ports of the HTTP proxy. A port can also be a published port while an update changes its `app_protocol`.
+   * Ports on which the HTTP proxy listens. While an update changes a port's `app_protocol`, the port can be
+   * both in this set and among the published ports.
    */
   httpPorts: ReadonlySet<number>;
   workloads: RelayTable["workloads"];

@@ -26,9 +26,9 @@ export interface StoredService extends Pick<Service, "id" | "aliases" | "domains
  */
 export interface ApplicationRules {
   /**
-   * The services of each revision whose replicas may be serving. The first revision is the one in force: the
-   * serving revision, or the desired revision if none is serving yet. Equal rules are represented by the same
-   * object.
+   * The services with their routing rules, for each revision of the application whose replicas may be
+   * serving. The first entry is the revision in force: the serving revision, or the desired revision if none
+   * is serving yet. Equal rules are represented by the same object.
    */
   revisions: readonly (readonly StoredService[])[];
   /**

@@ -2,7 +2,10 @@ import { elect, type ElectionInputs, type ElectionState, FITNESS, nextTerm } fro
 import { CHECK_MS, COMMAND_RETRY_MS, COMMAND_TIMEOUT_MS, UPDATE_MS } from "./limits.ts";
 import { Preemption } from "./preemption.ts";
 
-/** A call of the operator's `--entry-command` program. The driver always reports the result with `ended`. */
+/**
+ * A request to run the operator's `--entry-command` program. The code that runs the program must always
+ * report the result by calling `ended`.
+ */
 export type CommandCall = { verb: "check" } | { verb: "update"; addresses: readonly string[] };
 
 /**

@@ -90,9 +90,11 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns whether the latest health probes would have detected a problem that was reported earlier, if it
-   * still existed. Some problems show only with test containers. If the latest probes started none, returns
-   * false and makes the next probes start them.
+   * Returns whether the latest health probes covered a problem that was reported earlier, so that they would
+   * have found it if it still existed.
+   *
+   * Some problems can only be found by starting test containers. If the latest probes ran without test
+   * containers, this returns false for such a problem, and requests test containers for the next probes.
    */
   hasSeen(earlier: Identity, { nodes, volumes }: Snapshot): boolean {
     if (needsTrial(earlier) && !this.#hadTrials) {

@@ -87,8 +87,8 @@ export function planAtSources(
   const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingCapacity(near, cluster);
   if ("problem" in plan) return undefined;
-  // Pin each replica that was restricted to the node with its source data. Its volume may not exist yet, so
-  // nothing else would make the rollout place the replica there.
+  // Record the planned node of each replica that was restricted to the node with the files to seed its
+  // volume. That volume may not exist yet, so nothing else would make the rollout choose this node.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
   return plan;

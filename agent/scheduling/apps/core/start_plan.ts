@@ -176,8 +176,8 @@ export class StartPlan {
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
     const absent = this.#absentWriter(replica);
     if (absent !== undefined) {
-      // Check again later, because nothing else triggers a new evaluation of the application when a node is
-      // removed.
+      // The replica's start is blocked by an absent node. Check again later, because removing that node does
+      // not trigger a new evaluation of the application.
       memory.wakeAt(nowMs + SWEEP_MS);
       this.refusal = { replica, reason: absentWriterReason(absent) };
       return;

@@ -27,9 +27,9 @@ export interface Candidate {
    */
   isIneligible?: boolean;
   /**
-   * Whether the node is preferred for the group of volumes that fail over together with this one. That is so
-   * if it is their application's home node, or if it has a copy of the volume whose placement the group
-   * follows; see {@linkcode leaderOf}.
+   * Whether the node is preferred for a copy, so that volumes which fail over together have their copies on
+   * the same nodes. True for their application's home node, and for a node with a copy of the volume that the
+   * others follow; see {@linkcode leaderOf}.
    */
   hasGroup: boolean;
 }

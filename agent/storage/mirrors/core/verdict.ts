@@ -120,9 +120,10 @@ export class StallVerdicts {
   #clearedMs: number | undefined;
 
   /**
-   * Records a third node's verdict on why a volume's writes have stalled, and returns whether the primary may
-   * continue without the stalled mirrors. `needsGrace` means that they are the last mirrors and may still
-   * respond, so the primary waits longer. `nowMs` is monotonic time.
+   * Returns whether a volume's primary may continue without the mirrors that stall its writes. `verdict` is
+   * another node's opinion on whether the primary or the mirrors are at fault. If `needsGrace` is set, the
+   * primary waits longer, because these are its last mirrors and they may still respond. `nowMs` is monotonic
+   * time.
    */
   allowsDrop(verdict: Verdict, { nowMs, needsGrace }: { nowMs: number; needsGrace: boolean }): boolean {
     this.#firstMs ??= nowMs;

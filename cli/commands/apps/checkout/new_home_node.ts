@@ -184,9 +184,9 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
     ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
   ];
   const files = project.files.filter(({ path, service }) =>
-    // Leave out the files that already exist in directories with live data. For a Compose file, only a
-    // managed directory counts as such: with a bind mount like `.:/app`, the Compose file is inside a
-    // writable path, but must still be checked out.
+    // Do not check out files over live data, that is, in managed directories or writable bind mounts. Compose
+    // files (`service` is empty) are skipped only in managed directories, because they are needed even inside
+    // a writable bind mount like `.:/app`.
     !(service === "" ? record.volumes.map(({ path }) => path) : live).some((each) =>
       isWithin(resolve(folder, path), each)
     )

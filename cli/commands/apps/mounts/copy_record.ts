@@ -28,7 +28,10 @@ export function planCopyRecord(
   return { text: formatLines([...new Set(deleted)]), needsConsent: false };
 }
 
-/** Whether a deployment seeds volumes, or discards the volumes of an interrupted migration from Docker. */
+/**
+ * Returns whether a deployment copies initial files into volumes (seeding), or discards the volumes of an
+ * interrupted migration from Docker.
+ */
 export function hasCopies({ sources }: Application): boolean {
   return sources!.copies.length > 0 || sources!.abandonsMove;
 }

@@ -142,8 +142,9 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
 }
 
 /**
- * Applies the decision for each mounted path (such as a bind mount, a copy or a volume) to the project. Does
- * not create managed directories. Throws if a decision cannot be carried out.
+ * Rewrites the project's mounts according to how each mounted path is to be provided, such as by a bind
+ * mount, a copy of the files or a volume. Does not create managed directories. Throws if a path cannot be
+ * provided in the chosen way.
  */
 async function useRows(
   decided: readonly PathRow[],

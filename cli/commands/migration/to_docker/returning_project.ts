@@ -29,8 +29,8 @@ export interface ProjectInDocker {
   /** Compose keys of the services to start in Docker. */
   started: string[];
   /**
-   * Whether Compose commands must list the `started` services explicitly, because no set of profiles selects
-   * exactly these.
+   * Whether `docker compose` commands must name each service to start, because no set of profiles selects
+   * exactly the services in `started`.
    */
   namesServices: boolean;
   /** Whether Compose would choose another project name without `--project-name`. */
