@@ -25,7 +25,7 @@ export interface ClusterSettings {
    * without values.
    */
   suspended: SettingValues;
-  /** False while this node may lack a setting that the other nodes have. */
+  /** Whether this node is sure to have all settings that the other nodes have. */
   isComplete: boolean;
 }
 

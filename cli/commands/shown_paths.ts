@@ -9,8 +9,9 @@ import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 
 /**
- * The commands whose output is rewritten. Replacing names cannot break their layout, because they print prose
- * or have volumes only in a table's last column. Includes the top-level spellings of version 0.4.0.
+ * The commands in whose output the volume names of managed directories are replaced with the directories'
+ * paths. A replacement cannot break the layout, because these commands print prose or have volumes only in a
+ * table's last column. Includes the top-level spellings of version 0.4.0.
  */
 const COMMANDS = new Set([
   "apps",

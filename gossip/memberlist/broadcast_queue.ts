@@ -100,8 +100,8 @@ class Stack {
   }
 
   /**
-   * Counts a broadcast in this stack as ended. Ended broadcasts stay in the stack until there are many, and
-   * are then removed together.
+   * Notes that one more broadcast in this stack has ended and will not be sent again. Ended broadcasts stay
+   * in the stack until there are many, and are then removed together.
    */
   remove(): void {
     if (++this.#removed <= (this.#items.length - this.#head) / 2 + SPARE_REMOVED) return;

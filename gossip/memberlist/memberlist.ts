@@ -176,7 +176,10 @@ export class Memberlist {
     return effects;
   }
 
-  /** Returns the time of the next {@linkcode tick}; undefined if no timer is set. */
+  /**
+   * Returns the time at which the next timer expires, and {@linkcode tick} must be called. Returns undefined
+   * if no timer is set.
+   */
   nextWakeMs(): number | undefined {
     return this.#ctx.timers.nextMs;
   }

@@ -368,7 +368,7 @@ export class AwakeClock implements Clock {
   after(delayMs: number, run: () => void): () => void {
     this.#dueMs = this.#clock.now() + delayMs;
     const cancel = this.#clock.after(delayMs, () => {
-      this.now(); // If this timer has fired late, `now` records that the process was stalled.
+      this.now(); // Call `now` for its side effect: if this timer has fired late, `now` records that the process was stalled.
       this.#dueMs = Infinity;
       run();
     });

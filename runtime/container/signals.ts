@@ -1,4 +1,4 @@
-/** SIGTERM, the default for images without a stop signal. */
+/** Number of SIGTERM, which stops a container if its image specifies no stop signal. */
 export const DEFAULT_STOP_SIGNAL = 15;
 
 /** Highest signal number of Linux. */

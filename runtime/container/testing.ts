@@ -142,7 +142,7 @@ export class EngineBench implements AsyncDisposable {
       cniPath: ["/usr/lib/cni"],
       mounts: mountCalls,
       log: this.#log,
-      // A killed agent runs no more commands.
+      // Once the test has simulated this agent's death, the agent's commands hang instead of running.
       run: (request) => agent === this.#agent ? this.host.runCommand(request) : new Promise(() => {}),
       writeSysctl: this.host.writeSysctl,
     });

@@ -11,7 +11,7 @@ export interface Endpoint {
   /** Host whose credentials are used: the registry named in the image reference, or the registry mirror. */
   credentialsHost: string;
   isMirror: boolean;
-  /** Whether the next endpoint in the list is the same host over plain HTTP. */
+  /** Whether the next registry endpoint to try is this same host, but over plain HTTP instead of HTTPS. */
   hasPlainAlternative: boolean;
 }
 

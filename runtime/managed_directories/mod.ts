@@ -68,8 +68,8 @@ export class ManagedMounts {
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
-    // Make the placeholder mount shared. When the volume is later mounted on top of it or unmounted, that
-    // then propagates to the mount namespaces of systemd services.
+    // Give shared propagation to the placeholder that was just mounted on the directory. Later mounts and
+    // unmounts of the volume on top of it then also appear in the mount namespaces of systemd services.
     using failing = parent.open(basename(path));
     this.calls.setPropagation(failing, "shared");
   }

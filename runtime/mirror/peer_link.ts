@@ -19,8 +19,8 @@ export interface PeerLink {
    */
   isOneTrip: boolean;
   /**
-   * The blocks that were last written to the mirror before the primary opened this connection to it; see
-   * `OpenExport.recent`.
+   * The blocks of the mirror's disk image that were written most recently before the primary opened this
+   * connection. See `OpenExport.recent`.
    */
   recent?: RecentWrites;
 }

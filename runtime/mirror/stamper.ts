@@ -97,8 +97,9 @@ export class Stamper {
   }
 
   /**
-   * Writes the next version stamp to the copies, like {@linkcode advance}, but without flushing them first.
-   * Use it only if the volume has had no I/O request and no change of its mirrors since the last stamp.
+   * Writes the next version stamp, which marks how recent the data is, to all copies of the volume. Unlike
+   * {@linkcode advance}, it does not flush the copies first. Use it only if the volume has had no I/O request
+   * and no change of its mirrors since the last stamp.
    */
   async advanceIdle(signal: AbortSignal): Promise<void> {
     await this.#turn.run(() => {

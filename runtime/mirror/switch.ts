@@ -47,9 +47,9 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     await resyncs.suspend(added);
     for (const relay of relays) relay.stopProbing();
     joining = await open(added);
-    // Once the old replication daemon has stopped, check that each new mirror's relay daemon, which forwarded
-    // the writes during its resync, is still alive. If so, the mirror has every write that was acknowledged.
-    // Unacknowledged writes are resent to the new daemon.
+    // While a new mirror was resynced, a temporary relay daemon forwarded the volume's writes to it. Once the
+    // old replication daemon has stopped, check that every relay is still alive, which proves that the new
+    // mirrors have all acknowledged writes. Unacknowledged writes are resent to the new replication daemon.
     const whilePaused = () => allDone(relays.map((relay) => relay.requireAlive()));
     await backs.replace([...await open(staying), ...joining], { ...limits, whilePaused });
   } finally {

@@ -17,7 +17,10 @@ import {
 const CONNECT_MS = 15_000;
 
 export interface ApiSessionOptions extends Http2LinkOptions {
-  /** Pin of the server's key; undefined if the server has no TLS, or needs a trusted certificate. */
+  /**
+   * Fingerprint of the public key that the server is expected to have. Undefined if the server has no TLS, or
+   * must present a certificate from a trusted authority.
+   */
   pin?: string;
   /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
   ca?: string;

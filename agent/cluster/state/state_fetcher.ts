@@ -65,7 +65,10 @@ export class StateFetcher {
     return state !== undefined && known?.incarnation === state.incarnation && known.version >= state.version;
   }
 
-  /** Performs the effect `fetch`: fetches a node's state from the node itself. */
+  /**
+   * Requests another node's published state directly from that node, and passes the response or the error to
+   * the cluster's state machine.
+   */
   async fetch({ nodeId, since }: Pick<ClusterEffect & { kind: "fetch" }, "nodeId" | "since">): Promise<void> {
     const { core, driver, network, signal } = this.#options;
     const request = create(FetchStateRequestSchema, since ?? {});

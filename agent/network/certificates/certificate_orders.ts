@@ -210,8 +210,8 @@ export class CertificateOrders implements Disposable {
       }
       return dueMs - now;
     }
-    // Look up since when this domain's certificate order has been due. Limit how far in the future that time
-    // can be, because the clock may have been set back.
+    // Find the time at which ordering this domain's certificate became due, or will be due. Cap a time that
+    // is far in the future, because the clock may have been set back.
     const sinceMs = Math.min(this.#dueSince.get(domain) ?? now, now + UNSTORED_FAILURE_RETRY_MS);
     this.#dueSince.set(domain, sinceMs);
     const startMs = sinceMs + turnDelay({

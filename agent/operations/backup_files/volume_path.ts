@@ -20,7 +20,10 @@ export interface VolumePath {
   innerMounts: string[];
 }
 
-/** Lookups of the cluster's workloads and volumes. */
+/**
+ * Functions that look up a workload or a volume anywhere in the cluster, to resolve the SOURCE in
+ * `SOURCE:PATH`.
+ */
 export interface Sources {
   /** Throws `not-found` or `invalid` if there is no such workload or service. */
   findWorkload(name: string): Pick<WorkloadState, "id" | "sourceRequest">;

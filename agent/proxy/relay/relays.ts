@@ -110,7 +110,10 @@ export class Relays {
     if (!isAdmitted) closeQuietly(client);
   }
 
-  /** Relays the datagrams of a client to the first target that can be reached, like {@linkcode Relays.serve}. */
+  /**
+   * Relays a client's UDP datagrams to the first target that can be reached. {@linkcode Relays.serve} does
+   * the same for TCP.
+   */
   async serveDatagrams(client: Datagrams, ends: Ends): Promise<void> {
     const isAdmitted = await this.#run(
       client,

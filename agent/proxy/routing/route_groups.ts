@@ -13,7 +13,10 @@ export function hostPortsOf({ routes, outages = [] }: RouteGroup): number[] {
   return [...routes, ...outages].map(({ hostPort }) => hostPort);
 }
 
-/** Applies changes to all groups by key. Empty groups are removed. */
+/**
+ * Stores each changed group of routes in `groups` under its key. Deletes a group that has no destinations
+ * left.
+ */
 export function storeGroups(groups: Map<string, RouteGroup>, changes: RouteChanges): void {
   for (const [key, group] of changes) {
     if (destinationsOf(group).length > 0) groups.set(key, group);

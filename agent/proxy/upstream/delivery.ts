@@ -13,7 +13,9 @@ export type Delivery =
   | "unsent"
   /** The upstream may have a part of the request. */
   | "writing"
-  /** The whole request was written, and the proxy still has a copy in memory. */
+  /**
+   * The whole request was written to the upstream. The proxy still has the request in memory, for a retry.
+   */
   | "written"
   /** The body is being streamed to the upstream. The proxy keeps no copy, so it cannot retry the request. */
   | "streaming"

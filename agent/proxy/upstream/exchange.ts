@@ -68,7 +68,7 @@ export interface ExchangeOptions {
 
 /** What remains to be tried after a request has failed on an upstream. */
 interface Failover {
-  /** Index of the next fallback of the current route. */
+  /** Index of the next upstream to try, in the current route's list of fallbacks. */
   fallback: number;
   /** Ids of the replicas that have failed. */
   replicas: Set<string>;

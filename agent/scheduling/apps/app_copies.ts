@@ -52,7 +52,10 @@ export class AppCopies {
     );
   }
 
-  /** Returns the services with the number of volume copies filled in. See {@linkcode withCopies}. */
+  /**
+   * Returns the services, with the number of copies to keep of their volumes filled in. `copies` is the
+   * number that the deployment requests. See {@linkcode withCopies}.
+   */
   apply(
     services: readonly Service[],
     options: { copies: number; earlier: readonly ServiceRelease[] },

@@ -32,7 +32,8 @@ export async function awaitFirstCopies(
 ): Promise<string[]> {
   const { store, core, appVolumes, volumeRecords, volumes, recordSync, network } = options;
   if (!store.hasCopies(application)) return [];
-  // Fetch the records of the replicas' nodes, which have just written the settings of their volumes.
+  // The nodes that run the replicas have just stored the settings of their volumes in the cluster's
+  // replicated records. Fetch those records, so that this node sees the settings.
   const hosts = new Set(
     core.replicas(application).filter(({ isLive, isSelf }) => isLive && !isSelf).map(({ nodeId }) => nodeId),
   );

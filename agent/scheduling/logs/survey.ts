@@ -31,7 +31,10 @@ export interface Survey {
   missing: Missing[];
 }
 
-/** Implements `NodeLogService.List`. */
+/**
+ * Lists the container logs on this node that belong to the wanted applications or workloads. Implements
+ * `NodeLogService.List`.
+ */
 export function listLocalLogs(wanted: Wanted, engine: LogsOptions["engine"]): Omit<NodeLog, "$typeName">[] {
   const [applications, ids] = [new Set(wanted.applications), new Set(wanted.workloadIds)];
   return engine.listLogs().filter((log) => ids.has(log.id) || applications.has(applicationOf(log) ?? ""))

@@ -251,8 +251,8 @@ export class VolumeReceiver implements IncomingVolumes {
 }
 
 /**
- * Timeout of a `Give` call, in milliseconds. The call transfers the ownership of a moved workload to this
- * node. Two attempts must fit into the lease that keeps the workload stopped on the source node.
+ * Timeout of a `Give` call, which transfers the ownership of a moved workload to this node, in milliseconds.
+ * The source node keeps the workload stopped only for a limited time, which must suffice for two attempts.
  */
 const ANSWER_MS = 5_000;
 

@@ -268,8 +268,9 @@ class Capture {
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
     await read();
-    // Stop watching for file changes now, but filter the recorded changes in the background. They cover the
-    // whole disk, and filtering them would keep the workloads paused for too long.
+    // Stop watching for file changes now, but look for this volume's files among the recorded changes in the
+    // background. The changes cover the whole disk, and searching them first would keep the workloads paused
+    // for too long.
     const held = stack.move();
     this.#disturbed = Promise.all(watched.map(async ({ volume, watch }) => {
       const changes = await watch.end().catch(() => undefined); // Ignore a failure to list the changes, for example on a disk that cannot be watched.

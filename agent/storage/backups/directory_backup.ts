@@ -121,9 +121,9 @@ async function draftUntilShort(
   while (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     const before = drafts;
     for (const { dir, beganMs } of before) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
-    // Wait until the clock for file timestamps has advanced. Otherwise the ctimes that were just updated
-    // could equal the start time of the next preliminary backup, and those files would count as changed
-    // during it.
+    // Wait until the clock for file timestamps has advanced. `markChanged` has just updated the ctimes of
+    // some files. If the next backup pass started at the same timestamp, those files would seem to have
+    // changed during that pass.
     await sleep(TIME_STEP_MS, signal);
     drafts = await draftAll(before, options);
     for (const draft of before) await removeDraft(draft, signal);

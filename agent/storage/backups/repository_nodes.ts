@@ -73,8 +73,8 @@ export class RepositoryNodes {
   }
 
   /**
-   * Tells a node to verify a repository; see {@linkcode RepositoryStore.readBack}. With `isFull`, this can
-   * take hours.
+   * Tells a node to verify one of its backup repositories by reading the data back, and returns the
+   * repository's catalog. With `isFull`, this can take hours. See {@linkcode RepositoryStore.readBack}.
    */
   async readBack(
     nodeId: string,

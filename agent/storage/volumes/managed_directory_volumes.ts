@@ -38,8 +38,8 @@ export interface ManagedDirectoryVolumes {
    */
   sealPlain(names: readonly string[]): Promise<Disposable>;
   /**
-   * Returns whether one of this node's managed directories, which the other nodes know about, currently lacks
-   * its volume.
+   * Returns whether `path` is a managed directory of this node whose volume is currently not available there.
+   * Only directories that the other nodes know about count.
    */
   isCutOff(path: string): boolean;
   /**

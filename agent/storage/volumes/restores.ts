@@ -228,7 +228,8 @@ export class Restores {
     try {
       await copies.lockAll(names, work);
     } finally {
-      // Delete any restored copy that has not become its volume's current data, as soon as that is certain.
+      // A failed restore can leave restored data on disk that its volume does not use. Schedule a check that
+      // deletes such data once the restore is known not to have been committed.
       for (const name of names) copies.settleSoon(name);
     }
     await Promise.all(names.map((name) => copies.require(name)));

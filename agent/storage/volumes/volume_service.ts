@@ -163,7 +163,7 @@ export interface ClusterVolumesOptions {
   view: { node(nameOrId: string): KnownNode };
   network: Pick<PeerNetwork, "client">;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers" | "homes">;
-  /** The distributed lock; see `Locks`. */
+  /** Cluster-wide locks. `take` acquires the lock `key`, or reports who holds it. See `Locks`. */
   locks: {
     take(
       key: string,

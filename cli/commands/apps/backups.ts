@@ -68,8 +68,9 @@ export async function backups(given: string | undefined, options: Options, io: I
 }
 
 /**
- * Advice to print if a path that a service mounts is missing after a restore. It replaces the advice in the
- * service's own error, to create the path, which would start the service without the restored files.
+ * Advice to print if a path that a service mounts is missing after a restore. The service's own error
+ * suggests creating the path. This text replaces that suggestion, because the service would then start
+ * without the restored files.
  */
 const RENAMED_PATH_ADVICE =
   'If a mounted path was added or renamed after this backup, do not create it. Run "hypercore up" to deploy the restored Compose file.';

@@ -25,8 +25,9 @@ export class SaturationWatch implements Disposable {
   #halfway: Promise<number> | undefined;
 
   /**
-   * Create this object at the start of a health probe of the mirrors that takes at most `probeMs`.
-   * `addresses` are the mirrors' NBD servers, as `[host]:port`.
+   * Starts measuring how much TCP data a volume's mirrors acknowledge during a health probe. Call this when
+   * the probe starts. `probeMs` is the probe's timeout. `addresses` are the mirrors' NBD servers, as
+   * `[host]:port`.
    */
   constructor(
     context: Pick<CopyContext, "inNetwork" | "log">,

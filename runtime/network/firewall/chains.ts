@@ -59,7 +59,10 @@ export interface BaseChain {
   rules: ReadonlyMap<string, readonly Rule[]>;
 }
 
-/** What a firewall chain may do with a packet. */
+/**
+ * Result of simulating a packet's path through a firewall chain: whether the packet may pass, and which
+ * chains may drop it.
+ */
 export interface PredictedOutcome {
   mayPass: boolean;
   /**

@@ -86,8 +86,8 @@ export class SwitchGates implements Disposable {
   constructor(private readonly options: SwitchGatesOptions) {}
 
   /**
-   * Returns the descriptions of the connections that are currently being held, for which the firewall must
-   * queue packets.
+   * Returns the destinations whose incoming connections are currently delayed until a workload is ready. The
+   * firewall must queue the packets of these connections.
    */
   active(): ActiveWait[] {
     return [...this.#entries.values()].flatMap(({ wait, gate: { state } }) =>

@@ -80,8 +80,8 @@ export const [PROXY_PROBE_MS, PROXY_PROBE_PER_NODE_MS] = [1_000, 10];
  */
 export const WAN_PROXY_PROBE_MS = 10_000;
 /**
- * Number of consecutive failed probes after which a proxy whose agent is down is no longer probed. Each
- * failure doubles the probe interval.
+ * While a node's agent is down, its proxy process is probed to see whether it still serves. Probing stops
+ * after this many consecutive failures. Each failure doubles the probe interval.
  */
 export const PROXY_MISSES = 8;
 /**

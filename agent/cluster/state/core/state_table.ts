@@ -301,7 +301,8 @@ export class StateTable {
     if (view.kind !== "foreign") return refuse("that member speaks a newer protocol");
     const next = this.#next(create(StateUpdateSchema, { state: given }), undefined);
     if (typeof next === "string") return refuse(next);
-    // The upstream Go implementation does not sign its states.
+    // This state comes from a node that runs the upstream Go implementation, which does not sign states. Ask
+    // the verifier whether it accepts the state with an empty signature.
     const { header } = next.state;
     const claim = { nodeId, bytes: new Uint8Array(), header, signature: "", publicKey: new Uint8Array() };
     const verdict = this.#verifier?.verify(claim) ?? "unsigned";

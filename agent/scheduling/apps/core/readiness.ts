@@ -71,8 +71,8 @@ export function isReady(situation: Situation, { id, release }: DesiredReplica): 
 }
 
 /**
- * Returns whether a replica's health check is still optional. It stops being optional if a later revision
- * adds a service that waits for the replica to be healthy.
+ * Returns whether a replica may serve requests without passing its health check. It no longer may once a
+ * later revision adds a service that waits for the replica to be healthy.
  */
 function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
   return servesUnchecked(workload) &&

@@ -48,8 +48,8 @@ export async function withoutUnwrittenFiles(
   const used = placedMounts([...services, ...others]).map(({ mount }) => mount.source);
   const mounts = await Promise.all(folders.mounts.map(async (guard) => {
     const { source: volume, subpath: path, noCopy } = guard.mount!;
-    // Decide whether the mount may be removed without the user's confirmation, which is allowed only for a
-    // single small file. `noCopy` is set for directories and large files.
+    // A mount that no service uses any more may be dropped without the user's confirmation only if it mounts
+    // a single small file. `noCopy` is set for directories and large files.
     const isSmallFile = volume === guard.volume && path !== "" && !noCopy &&
       !folders.origins.some((each) => each.volume === volume && each.kind === "docker");
     if (!isSmallFile || used.includes(volume)) return guard;

@@ -52,7 +52,7 @@ export async function isDeployedFrom({ folder, application }: ProjectKey, api: A
   if (await hasHomeAt({ folder, application }, api)) return true;
   if (await findApplication(api, application.name) === undefined) return false;
   const stored = await api.client(AppService).getProject({ application: application.name })
-    .catch(() => undefined); // Treat a failed call as an unknown project directory, so that the user is asked for consent.
+    .catch(() => undefined); // If the stored project cannot be fetched, assume that it was deployed from another directory. The user is then asked for consent.
   return stored?.project?.folder === folder;
 }
 

@@ -47,7 +47,7 @@ export interface HostMounts {
    * project directory or were allowed earlier.
    */
   wanted: readonly (HostMount & { service: string; needsGrant: boolean })[];
-  /** The mounts of root's latest deployment from this directory. */
+  /** The bind mounts that the application had when root last deployed it from this project directory. */
   deployed: readonly HostMount[];
 }
 

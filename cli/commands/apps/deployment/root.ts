@@ -17,8 +17,8 @@ export function isRootOnNode({ options, io }: Pick<Deployment, "options" | "io">
 }
 
 /**
- * Returns root's access to this node's data directory for the application, or undefined unless {@linkcode
- * isRootOnNode}.
+ * Returns an object through which the command directly accesses the agent's data directory on behalf of the
+ * application. Returns undefined unless the command runs as root on the node; see {@linkcode isRootOnNode}.
  */
 export function rootAccess(
   { project, options, io }: Pick<Deployment, "project" | "options" | "io">,

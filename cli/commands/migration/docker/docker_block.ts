@@ -153,7 +153,8 @@ export async function blockDuringMove(
   { engine, journal }: { engine: DockerEngine; journal: Journal },
 ): Promise<void> {
   const dockerBlock = journal.changes.covers.find((each) => each.application === application)!;
-  // Ignore errors. After the rollout, `addDockerBlocks` blocks the containers again and reports failures.
+  // Ignore a failure to keep Docker from starting the migrated containers. After the rollout,
+  // `addDockerBlocks` tries again and reports failures.
   if (dockerBlock.isRaised) {
     await blockContainers(dockerBlock.containers, { application, engine }).catch(() => {});
   }

@@ -12,8 +12,8 @@ import { DockerEngine } from "./engine.ts";
 import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 
 /**
- * Asks for confirmation before an application is redeployed with its former image version on bind-mounted
- * data, if Docker may have run a different version on that data in the meantime.
+ * Asks for confirmation if Docker may have run a different version of an image on the application's
+ * bind-mounted data than the version that is about to be deployed.
  */
 export async function confirmFormerVersions(deployment: Deployment): Promise<void> {
   const { project: { application }, known, options, api, io } = deployment;

@@ -93,8 +93,7 @@ interface Case {
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */
   waitingMs?: number;
   /**
-   * Position of this node among the nodes that can reschedule the workload, in order of priority, starting at
-   * 0.
+   * Zero-based position of this node among the nodes that can reschedule the workload, in order of priority.
    */
   position: number;
   /**

@@ -173,7 +173,10 @@ interface Selection {
   opensWith: string;
   isRemoving: boolean;
   ids: ReadonlySet<string>;
-  /** Replicas that an update has stopped, except for replicas that a rollback needs again. */
+  /**
+   * Replicas that an update of the application has stopped. A replica is left out if a rollback needs it
+   * again.
+   */
   halted: AppRollout["halted"];
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
