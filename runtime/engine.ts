@@ -431,7 +431,10 @@ export interface LogOptions {
   sinceMs?: number;
   /** End of the time range: omits lines that were written later. In milliseconds since the epoch. */
   untilMs?: number;
-  /** Whether to set {@linkcode LogPart.writtenMs}. */
+  /**
+   * Whether each returned part of the log includes the time when it was written ({@linkcode
+   * LogPart.writtenMs}).
+   */
   hasTimes?: boolean;
   signal?: AbortSignal;
   /**

@@ -223,7 +223,8 @@ function withReencodedGrpcMessage(answer: UniversalResponse): UniversalResponse 
     respell();
     return answer;
   }
-  // Re-encode the error message after the body has been sent, because only then are the trailers complete.
+  // The error message of a streamed response is in the trailers, which are complete only after the body has
+  // been sent. So wait until then to re-encode the message.
   return { ...answer, body: followedBy(body, respell) };
 }
 

@@ -87,8 +87,8 @@ export class HttpError extends Error {
   readonly retryAfterSeconds: number;
   readonly location?: string;
   /**
-   * Set if the request may wait for a retry. This requires that the request has had no effect, and that no
-   * part of the body was lost.
+   * Set if the failed HTTP request may wait and be retried. A retry is possible only if the request has had
+   * no effect, and no part of its body was lost.
    */
   retry?: Retry;
   /** Fields that the request's rule adds to the response. */

@@ -199,7 +199,10 @@ export function needsLease(
     .failsOver;
 }
 
-/** Like {@linkcode decideFailover}, for a workload as its node publishes it. */
+/**
+ * Decides whether a workload may fail over to another node, based on the state that the workload's node has
+ * published. See {@linkcode decideFailover}.
+ */
 export function failoverOf(
   { sourceRequest = create(VmSpawnRequestSchema), mirrored, status }: WorkloadState,
   facts: Partial<FailoverFacts> = {},

@@ -43,8 +43,8 @@ export class Reconnector {
   #seedPause = 1;
   #seedWait = 1;
   /**
-   * Counts the calls of {@linkcode hurry}, so that a new call cancels the remaining rounds of the previous
-   * call.
+   * Counts the calls of {@linkcode hurry}, which schedules extra attempts to reconnect. A new call cancels
+   * the remaining attempts of the previous call.
    */
   #hurries = 0;
 

@@ -150,7 +150,8 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
     try {
       return text === undefined ? otherwise : JSON.parse(text) as T;
     } catch {
-      // The label is not valid JSON, so it was modified manually.
+      // The container's label is not valid JSON, which means that it was edited manually. Use the default
+      // value.
       return otherwise;
     }
   };

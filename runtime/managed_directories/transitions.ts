@@ -29,9 +29,9 @@ export class ManagedDirectoryTransitions {
   }
 
   /**
-   * Converts a host path to a managed directory: renames the existing directory aside, mounts a placeholder
-   * at the path on which every access fails, and stores the new state. After a failure, the existing
-   * directory is restored.
+   * Converts a host path to a managed directory, on which a volume is later mounted. Renames the existing
+   * directory aside, mounts a placeholder at the path, and stores the new state. Every access to the
+   * placeholder fails. If the conversion fails, the existing directory is restored.
    */
   async take(pending: ManagedDirectory): Promise<ManagedDirectory> {
     const mounts = this.#mounts;

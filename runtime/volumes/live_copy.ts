@@ -134,7 +134,10 @@ export class LiveCopy implements StagedCopy {
     await this.#syncTarget(signal);
   }
 
-  /** Copies the changes since the previous pass, and starts watching for further changes. */
+  /**
+   * Copies the files that have changed since the directory was last copied, and starts watching for further
+   * changes.
+   */
   async catchUp(signal: AbortSignal): Promise<void> {
     for (let left = LIVE_ATTEMPTS; left > 0 && this.#watch === undefined; left--) {
       this.#watch = new ChangeWatch(this.#source.outside);

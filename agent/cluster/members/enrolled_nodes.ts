@@ -282,7 +282,7 @@ export class EnrolledNodes {
     return this.#locks.run(tokenId, async () => {
       const token = this.#token(tokenId);
       if (token === undefined || !isProved(token.key)) return undefined;
-      // A retry after a lost response does not count as another use.
+      // A node that repeats its join after a lost response does not consume another use of the join token.
       const isKnown = [...this.#usesOf(tokenId).values()].includes(joiner.id);
       if (!isKnown && !await this.#use(tokenId, { nodeId: joiner.id, uses: token.uses })) return undefined;
       await this.enrol(joiner, tokenId);

@@ -191,9 +191,11 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * Remembers the digest of this node's records. A member that later announces this digest only lags behind,
-   * and need not be contacted. Does nothing until the first sync, because after startup a node must compare
-   * its records even with a member that has fewer.
+   * Remembers the digest of this node's records. A member that later announces the same digest has only
+   * records that this node has already seen, so there is nothing to fetch from it.
+   *
+   * Does nothing until the first sync, because a node that has just started must compare records even with a
+   * member that is behind.
    */
   #remember(): void {
     if (this.#hasCompared) this.#plan.had(this.#options.store.table.digest);

@@ -138,8 +138,8 @@ async function rollOutAgain(
   const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
   const hasFailed = phase === "failed" && revision === saved.desired;
   const revisions = apps.revisions(name);
-  // Fall back to other revisions, because the wanted revision may not have reached the node that made the
-  // backup.
+  // Choose the application's revision to recover. The backup may lack the desired revision, if that had not
+  // yet reached the node that made the backup. In that case, fall back to the revision that was serving.
   const base = [hasFailed ? serving : saved.desired, serving, saved.desired]
     .map((wanted) => revisions.find(({ key }) => key === wanted)).find((each) => each !== undefined);
   if (base === undefined) return;

@@ -54,8 +54,8 @@ export class Forwarder {
    */
   readonly #silent = new Map<string, number>();
   /**
-   * For each name server, one attempt whose socket stays open after the query has finished, in order to
-   * notice a late response, and the timer that closes it.
+   * DNS requests whose sockets stay open after the query has finished, in order to notice a late response.
+   * There is at most one per name server, stored with the timer that closes its socket.
    */
   readonly #lingering = new Map<string, { exchange: Exchange; timer: ReturnType<typeof setTimeout> }>();
 

@@ -115,7 +115,7 @@ export function rewriteResponse(
   options: {
     framing: "keep" | "none" | "chunk" | "close";
     connection: "" | "close" | "Upgrade";
-    /** Field lines to add; none by default. */
+    /** HTTP header lines to add to the response. By default, none are added. */
     fields?: string;
   },
 ): number {

@@ -63,8 +63,9 @@ export class Http1Router {
   }
 
   /**
-   * Applies the host name's rules to the request for which {@linkcode route} has just returned undefined.
-   * Throws like the function `admit` in rules/admission.ts.
+   * Applies the rules that are configured for the request's host name, and decides how to handle the request.
+   * Call this right after {@linkcode route} has returned undefined for the request. Throws the errors of
+   * `admit` in rules/admission.ts.
    */
   async admit(head: RequestHead, buffer: Uint8Array): Promise<Admission> {
     const { context, client } = this;

@@ -25,7 +25,7 @@ export interface AwaitingAnswer {
  * the agent, and notifies the requests in flight when new routes arrive.
  */
 export class StaleRoutes {
-  /** Requests to notify of each new route table. */
+  /** HTTP requests that are waiting for a response, and must be notified whenever the route table changes. */
   readonly awaiting = new Set<AwaitingAnswer>();
   readonly #reportedMs = new Map<string, number>();
 

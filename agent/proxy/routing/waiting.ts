@@ -142,8 +142,8 @@ export class Wait {
   }
 
   /**
-   * Reads from the client until the request may be retried, or until the buffer is full. Cancels the wait if
-   * the client closes the connection.
+   * Buffers data from the client while its request waits for a retry, in order to notice if the client
+   * disconnects. A disconnect cancels the wait. Stops reading when the buffer is full.
    */
   async #watch(source: Source, turn: Promise<void>): Promise<void> {
     do await Promise.race([turn, source.readAhead()]); while (this.#turn && await source.fill() > 0);

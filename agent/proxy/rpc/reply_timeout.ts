@@ -24,8 +24,8 @@ export function setReplyTimeout(
   let firstStarvedMs: number | undefined;
   const timer = setInterval(() => {
     passedMs += STEP_MS;
-    // Read the time spent waiting for a CPU only at the first tick of the timer. Most replies arrive earlier,
-    // and never need that reading.
+    // Time that this thread spends waiting for a CPU does not count toward the timeout. Start measuring that
+    // time only at the timer's first tick, because most replies arrive before then.
     firstStarvedMs ??= starvedMs();
     if (passedMs < timeoutMs || passedMs - (starvedMs() - firstStarvedMs) < timeoutMs) return;
     clearInterval(timer);

@@ -584,9 +584,9 @@ export class AppStore
   }
 
   /**
-   * Stores the state of a rollout with compare-and-swap. Throws `precondition` if the stored state is not
-   * `replaced`. All members are notified through {@linkcode AppStore.watch}, and then route requests to the
-   * rollout's `servingIds`.
+   * Stores the state of a rollout with compare-and-swap. `replaced` is the state that the caller expects to
+   * overwrite; throws `precondition` if a different state is stored. All members are notified through
+   * {@linkcode AppStore.watch}, and then route requests to the rollout's `servingIds`.
    */
   async putRollout(name: string, rollout: AppRollout, replaced: AppRollout | undefined): Promise<void> {
     const key = `${ROLLOUT}${name}`;

@@ -145,11 +145,12 @@ export class ImageChoice {
   }
 
   /**
-   * Returns the digests of an application's built images, for `ListBuildsResponse.digests`. Includes the
-   * images of the `deployed` services, even if their names have since been removed.
+   * Returns the digests of the images that were built for an application, for `ListBuildsResponse.digests`.
+   * Includes the images of the `deployed` services, even if those images have since been untagged.
    *
-   * If the caller is an admin, a new build by a less privileged token is left out. The admin's deployment
-   * would run it with privileges that the token lacks.
+   * If the caller is an admin, the digest is withheld for an image that a less privileged token has built and
+   * that is not deployed yet. Otherwise, the admin's deployment would run the image with privileges that the
+   * token lacks.
    */
   builds(
     application: string,

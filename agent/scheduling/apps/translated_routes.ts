@@ -1,6 +1,7 @@
 /**
- * Version 0.4.0 translated labels for Traefik and Caddy into routes of the cluster's own proxy. These routes are
- * still served. A deployment of the same Compose file no longer has them, so it is rejected.
+ * Handles the routes that version 0.4.0 generated from Traefik and Caddy labels for the cluster's own proxy.
+ * Existing routes are still served, but the current version does not generate them. Deploying the same
+ * Compose file again would drop the routes, so such a deployment is rejected.
  */
 
 import { create } from "@bufbuild/protobuf";

@@ -36,8 +36,8 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "dns"),
     ...contained("networkMode", "hostNamespaces", "unconfinedPaths"),
-    // Both `privileged` and `runtime` run the combined check, because a rollback checks only the fields that
-    // it changes.
+    // The fields `privileged` and `runtime` are validated together. Register the check for both, because a
+    // rollback validates only the fields that it changes.
     privileged: limitPrivileged,
     runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),

@@ -10,7 +10,11 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { clientName } from "../../rpc/principal.ts";
 
-/** Returns the service that splits `exec` into a stream of output and a call for each input. The limits of `exec` apply. */
+/**
+ * Returns a service through which a client can use `exec` without a bidirectional stream. The client receives
+ * the output as a stream, and sends each piece of input in a separate call. Each terminal runs through
+ * `exec`, so the same limits apply.
+ */
 export function terminalService(
   exec: ServiceImpl<typeof WorkloadService>["exec"],
 ): ServiceImpl<typeof TerminalService> {

@@ -111,9 +111,8 @@ export class Round {
   #timesAgain = 0;
   #timesCrowded = 0;
   /**
-   * Id of a node on which to retry starting the workload. That node rejected the start because it had too
-   * many workloads, but only because it had just accepted workloads whose placement began later than this
-   * one's.
+   * Id of a node on which to retry starting the workload. The node had no capacity left, because workloads
+   * that were submitted later than this one reached it first.
    */
   #overtakenOn: string | undefined;
 

@@ -94,8 +94,9 @@ export class Uniqueness {
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
     for (const [address, ...others] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
-      // Several paths of one domain share a lock, but can belong to different workloads. So check each
-      // further path separately. Ports need no such check, because all were checked above.
+      // The lock covers a whole domain, but the domain's URL paths can belong to different workloads. Only
+      // the first path was checked when the lock was taken, so check the other paths now. All ports were
+      // checked above.
       await this.#check(others.filter(isOfDomain), id);
     }
   }
@@ -125,8 +126,8 @@ export class Uniqueness {
       }
       const lock = await locks.take(lockKey(address), id);
       if (lock.kind === "held") {
-        // Restart the wait whenever the lock on the name passes to another starting workload. That start may
-        // be rejected like the previous one, in which case the name stays free.
+        // Restart the wait whenever another starting workload acquires the lock on the name. That workload's
+        // start may still be rejected, which would leave the name free for this workload.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
         // A lock held under the requester's own id was left by an agent that has died, so wait for it to

@@ -525,8 +525,8 @@ export class LostPlaces {
   }
 
   /**
-   * Returns the names of this node's volumes for which a node that stored their backups was lost since the
-   * last call.
+   * Returns the names of this node's volumes that have lost backups since the last call, because a node that
+   * stored the backups was lost.
    */
   take(): string[] {
     const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#options;

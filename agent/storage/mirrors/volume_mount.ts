@@ -160,8 +160,9 @@ export class VolumeMount {
   }
 
   /**
-   * Whether the volume should fail over to a mirror. That is so if this node has long been fetching a
-   * mirror's data in order to mount the volume, while the mirrors could serve it without this node.
+   * Whether the volume should fail over to a mirror. True if this node has spent a long time copying the data
+   * back from a mirror before it can mount the volume, and enough mirrors are in sync to serve the volume
+   * without this node.
    */
   get shouldFailOver(): boolean {
     const { fetching, value } = this;

@@ -112,8 +112,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Makes the volume copies that a move has sent to this node unavailable to workloads; see {@linkcode
-   * IncomingVolumes.withdraw}.
+   * Prevents workloads from using the copies of these volumes that a move has sent to this node. See
+   * {@linkcode IncomingVolumes.withdraw}.
    */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
     const { taken, copies } = this.#options;

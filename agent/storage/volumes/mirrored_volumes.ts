@@ -91,7 +91,10 @@ export interface ImageRestores {
  * `mirroredVolumes` in agent/storage/mirrors/mod.ts.
  */
 export interface MirroredVolumes {
-  /** Throws if {@linkcode configure} would reject the request. Changes nothing. */
+  /**
+   * Throws if the requested mirror settings cannot be applied, so that {@linkcode configure} would reject
+   * them. Changes nothing.
+   */
   check(request: MirrorRequest): Promise<void>;
   /**
    * Throws `precondition` unless other nodes have space for the mirrors of new volumes with `neededBytes` of

@@ -115,7 +115,7 @@ export class VolumeMembers implements VolumeCluster {
         const client = network.client(VolumeService, id);
         return (await client.list({ name }, { timeoutMs: ANSWER_MS })).volumes;
       } catch {
-        return undefined; // members that do not respond are counted below
+        return undefined; // Members that do not respond are counted below, to check that a majority has responded.
       }
     }));
     const primary = answers.flatMap((volumes) => volumes ?? []).at(0);

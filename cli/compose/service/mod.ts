@@ -39,7 +39,7 @@ export const SERVICE_KEYS: KeyReaders = {
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,
-  volumes_from() {}, // `inheritVolumes` reads this key later.
+  volumes_from() {}, // Nothing to do here: `inheritVolumes` handles this Compose key later.
   tmpfs: readTmpfs,
   depends_on: readDependencies,
   build() {}, // `readApplication` reads this key later.

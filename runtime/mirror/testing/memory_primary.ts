@@ -49,7 +49,7 @@ interface Mount {
   dataMode?: DataMode;
   limitBytes?: number;
   isReadOnly?: boolean;
-  /** The directory that was passed to `bind`. */
+  /** The directory at which this in-memory volume is considered mounted, as passed to `bind`. */
   dir?: string;
   ended: AbortController;
 }

@@ -13,7 +13,7 @@ import { CertificateOrders } from "../certificate_orders.ts";
 import { CertificateRecords } from "../certificate_records.ts";
 import { FakeAuthority } from "./fake_authority.ts";
 
-/** A node of {@linkcode Lab}. */
+/** A simulated node in {@linkcode Lab}, the test cluster for ordering certificates. */
 export interface LabNode {
   id: string;
   store: RecordStore;

@@ -558,8 +558,8 @@ function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string
   // No advice is needed if the volume has all its copies. A volume without any is a plain directory that has
   // not been converted to a mirrored volume yet.
   if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
-  // The volume's name as it appears in the names of its diverged copies. Long names are truncated there, so
-  // build such a name and extract the volume's name from it again.
+  // A diverged copy (conflicting data that was set aside) has a name derived from the volume's name, which is
+  // truncated if it is long. Compute the same truncated name, in order to find this volume's diverged copies.
   const origin = divergedFrom(divergedName(register.name, 0));
   const kept = volumes.map((each) => each.register).find(({ name, holder }) =>
     divergedFrom(name) === origin && nodes.get(holder)?.life === "live" &&

@@ -258,8 +258,9 @@ function tieOf(
       remedy: `start ${stoppedMember}, or run "hypercore move ${name}" if both may be down at once`,
     };
   }
-  // A workload that is not running, such as a schedule, blocks the removal if it is pinned to this node with
-  // `--node`. Moving a running workload overrides that option, but nothing updates a schedule.
+  // A workload that is pinned to this node with `--node` and is not running, such as a scheduled job, blocks
+  // the node's removal. Only running workloads are moved and get a new node, so this one could never run
+  // again.
   if (!isActive && [self.id, self.name].includes(request.node)) {
     return { reason: `it may run only on ${self.name}`, remedy: "create it again for another node" };
   }

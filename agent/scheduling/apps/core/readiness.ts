@@ -111,8 +111,8 @@ export interface Wait {
   reason: string;
   /**
    * Whether the rollout fails if the wait for this dependency takes too long. True only if the dependency is
-   * an old replica. A new replica has its own time limit to become ready, and a job may run for any time
-   * unless it has failed.
+   * a replica that was already serving. A new replica has a separate time limit to become ready, and a job
+   * may run for as long as it needs.
    */
   hasLimit: boolean;
 }

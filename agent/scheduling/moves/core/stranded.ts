@@ -63,9 +63,9 @@ export function nextRecoveryStep(
   if (successor === "started") return "remove";
   const failbackMethod = canTakeBack ? "take-back" : "fail-over";
   if (holder === "failed") return failbackMethod;
-  // Remove the old instance if the other workloads of its group had started on the move's destination, and
-  // that node is now down. They fail over without this workload, and the application's controller then starts
-  // it on the same node as them.
+  // The workload was moving together with a group of workloads that share volumes. If the others had started
+  // on the destination node, and that node is now down, remove this workload's old instance. The others fail
+  // over without it, and the application's controller then starts it on their new node.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
   if (holder === "down") return isLate ? failbackMethod : "wait";

@@ -56,8 +56,9 @@ export interface NewHomeNode {
 }
 
 /**
- * Plans making this node the application's home node. Returns undefined if the application needs no home
- * node. Throws {@linkcode CommandError} if a mount is impossible or would hide files.
+ * Plans making this node the application's home node, the node that has the project directory. Returns
+ * undefined if the application needs no home node. Throws {@linkcode CommandError} if a volume cannot be
+ * mounted at its host path, or would hide files there.
  */
 export async function planNewHomeNode(
   known: GetFoldersResponse,

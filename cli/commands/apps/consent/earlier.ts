@@ -102,7 +102,7 @@ function changedAtMs(link: string): number {
     // Deno rounds `ctime` down to whole seconds.
     return Math.max(ctime?.getTime() ?? Infinity, mtime?.getTime() ?? 0);
   } catch {
-    return Infinity; // the link has just been removed
+    return Infinity; // The symbolic link has just been removed, so treat it as recently changed.
   }
 }
 

@@ -69,7 +69,10 @@ function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
   return [...yes ? [] : ["--yes"], ...words.map((word) => `--grant ${word}`)].join(" ");
 }
 
-/** Stores a consent for later commands. If that fails, prints a note. */
+/**
+ * Saves what the user has allowed the project to do, so that later commands need not ask again. If saving
+ * fails, prints a note.
+ */
 async function store({ project, granted }: Consent, io: Io): Promise<void> {
   if (granted === undefined) return;
   const path = statePath(project, { kind: "consent", io });

@@ -43,8 +43,8 @@ export interface Consent {
 /** The host paths that services mount in a deployment or job that root runs. */
 export interface HostMounts {
   /**
-   * The mounts that the Compose files request and that need no other consent, because they are inside the
-   * project directory or were allowed earlier.
+   * The bind mounts in the Compose files that need no separate consent from the user, because their host
+   * paths are inside the project directory or were allowed earlier.
    */
   wanted: readonly (HostMount & { service: string; needsGrant: boolean })[];
   /** The bind mounts that the application had when root last deployed it from this project directory. */
