@@ -27,8 +27,8 @@ export class MemoryBlockStore implements BlockStore {
    */
   reaches = (_other: MemoryBlockStore, _key: string) => true;
   /**
-   * Duration of one step of a simulated resync, in milliseconds; see {@linkcode Exports.stepMs}. A change
-   * does not affect volume copies that are already in use.
+   * Timeout of a call to a mirror, in milliseconds; see {@linkcode Exports.stepMs}. A change does not affect
+   * volume copies that are already in use.
    */
   stepMs: number | undefined;
   /** The images on the simulated disk, each by the id of the copy that created it. */
