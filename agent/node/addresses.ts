@@ -119,8 +119,8 @@ export class NodeAddresses implements AsyncDisposable {
   }
 
   /**
-   * Returns the addresses that a joining node should try, or an empty list if it should try only the
-   * announced address.
+   * Returns the addresses at which a joining node should try to reach this node. If the list is empty, the
+   * joining node should use only the address that this node announces.
    */
   offered(): string[] {
     if (!this.#mayLearn()) return [];

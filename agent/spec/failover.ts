@@ -39,8 +39,8 @@ export type FailoverDecision =
 /** Why a workload does not fail over. If several reasons apply, the first one listed is reported. */
 export type FailoverBlocker =
   /**
-   * The workload, or another in its volume group, has data in a host directory that no mirror or backup
-   * contains.
+   * The workload, or another workload that shares volumes with it, has data in a host directory that is
+   * neither mirrored nor backed up.
    */
   | { reason: "pinned-folder"; folder: string }
   /** The workload has completed, has failed permanently, or is being removed. */
@@ -166,10 +166,11 @@ function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
  * `idleMs` is the time since the mirror's latest write, and `awayMs` the time since the agent became
  * unreachable.
  *
- * Normally, writes count as ceased once the usual gap between heartbeat writes has passed. But the machine
- * may be known to have outlived its agent, because it has written since or the `agent` was stopped
- * deliberately. It may then just be overloaded, so it must be silent for twice that gap after the agent
- * became unreachable.
+ * Normally, the writes have ceased if none has arrived for {@linkcode MAX_HEARTBEAT_GAP_MS}.
+ *
+ * The rule is stricter if the machine kept running without its agent, that is, if it has written since or the
+ * agent was stopped deliberately. Such a machine may just be overloaded, so both times must exceed twice that
+ * limit.
  */
 export function judgeWrites(
   { idleMs, awayMs, agent }: { idleMs: number | "unknown"; awayMs: number; agent?: Absence["agent"] },

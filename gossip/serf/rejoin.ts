@@ -8,7 +8,9 @@ export interface Address {
   endpoint: Endpoint;
 }
 
-/** Member lookup for {@linkcode isAway}. */
+/**
+ * Read access to the table of gossip members. {@linkcode isAway} uses it to check whether a member is alive.
+ */
 export interface MemberLookup {
   get(name: string): Member | undefined;
   values(): Iterable<Member>;

@@ -104,9 +104,9 @@ export class UserEvents {
   }
 
   /**
-   * Returns a cursor with which the decoder of a peer's state skips the user events that this node already
-   * has. Events are grouped into slots by Lamport time, and all nodes send their slots in the same order. So
-   * the cursor only compares each received slot, still encoded, with this node's next slot.
+   * Returns a cursor that lets the decoder of a peer's state skip the user events that this node already has.
+   * Events are grouped into slots by Lamport time, and all nodes send the slots in the same order. The cursor
+   * skips a received slot if its bytes equal those of this node's next slot.
    */
   known(): KnownSlots {
     const slots = this.#slots;

@@ -254,7 +254,10 @@ class ConfinedProgram implements AsyncDisposable {
   readonly #kill = () => killChild(this.#child);
 }
 
-/** Throws `precondition` if this machine lacks a program that {@linkcode ConfinedProgram} needs. */
+/**
+ * Throws `precondition` if this machine lacks `tar`, `setpriv` or `perl`, which {@linkcode ConfinedProgram}
+ * needs to copy files.
+ */
 export async function requireTar(): Promise<void> {
   for (const name of ["tar", "setpriv", "perl"]) {
     await Deno.stat(`/usr/bin/${name}`).catch((error) => {

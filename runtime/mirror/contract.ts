@@ -299,9 +299,9 @@ export interface Primary {
   /** Whether a snapshot exists, which {@linkcode grow} would break. */
   readonly isSnapshotInUse: boolean;
   /**
-   * Does the slow part of a snapshot while the workload runs, and keeps flushing the volume until the
-   * snapshot is taken. Throws the same errors as a {@linkcode Snapshot}, and `exhausted` beyond {@linkcode
-   * MAX_SNAPSHOTS}.
+   * Prepares a snapshot of the volume while the workload keeps running, so that taking it later is fast.
+   * Keeps flushing the volume until then. Throws `exhausted` if {@linkcode MAX_SNAPSHOTS} snapshots already
+   * exist, and otherwise the same errors as the methods of {@linkcode Snapshot}.
    */
   prepareSnapshot(signal: AbortSignal): Promise<Snapshot>;
   /**

@@ -53,8 +53,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #checkedDaemons: CopyContext["checkedDaemons"] = { results: new Map(), turn: new Semaphore(1) };
   readonly #copies = new Map<string, QemuCopy>();
   /**
-   * Version key of the installed qemu-storage-daemon. Set once that version is known to have all required
-   * interfaces.
+   * Identifies the version of qemu-storage-daemon that has passed the check for all required features.
+   * Undefined until a version has passed.
    */
   #soundDaemon: string | undefined;
 

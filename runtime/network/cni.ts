@@ -68,7 +68,10 @@ export class CniDriver {
     readonly options: { cniPath: readonly string[]; run: RunCommand; canceledMs?: number },
   ) {}
 
-  /** Returns the path of a plugin. Throws `precondition` if it is not in the search path. */
+  /**
+   * Returns the path of the CNI plugin `type`. Throws `precondition` if none of the directories in `cniPath`
+   * has it.
+   */
   find(type: string): string {
     for (const dir of this.options.cniPath) {
       const path = `${dir}/${type}`;

@@ -834,7 +834,10 @@ export class ContainerNetworks implements Network {
     return removed;
   }
 
-  /** Configuration of the IPAM plugin, with all usable address ranges. */
+  /**
+   * Configuration of the CNI plugin that assigns IP addresses to containers. It lists all address ranges that
+   * the plugin may use.
+   */
   get #plugin(): CniPlugin {
     const ranges = this.#usable.flatMap((cidr) => addressRanges(cidr));
     return ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });

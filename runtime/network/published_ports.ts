@@ -201,8 +201,9 @@ export class PortForwarding {
   }
 
   /**
-   * Restores the veth pair through which the first packets to published ports are detoured, if another
-   * program has removed or changed it. Throws `failed`.
+   * Repairs the network setup for published ports after another program has changed it. This includes the
+   * firewall rules, and the veth pair through which they send the first packets of a connection. Throws
+   * `failed`.
    */
   restore(): Promise<void> {
     return this.#lock.runExclusive(async () => {

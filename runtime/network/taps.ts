@@ -38,8 +38,9 @@ export function tapCommands(owner: number): string[] {
 }
 
 /**
- * `tc` commands that connect a container's interface with {@linkcode DATA_TAP}. They also work after the
- * interface was replaced.
+ * `tc` commands that redirect all packets between a container's network interface and the TAP device
+ * {@linkcode DATA_TAP}, in both directions. They can be run again after the container's interface was
+ * replaced.
  */
 export const REDIRECT_COMMANDS: readonly string[] = [
   [CONTAINER_INTERFACE, DATA_TAP.name],

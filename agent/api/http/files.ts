@@ -59,7 +59,8 @@ export async function download(
   const body = new ReadableStream<Uint8Array>({
     start: (controller) => controller.enqueue(data),
     async pull(controller) {
-      // Catches the error here, because Hono would print a stream error with a stack trace.
+      // Catch a failed read of the download here. If it reached the response stream, the web framework Hono
+      // would print it with a stack trace.
       const part = await next().catch((error) =>
         log.debug("a download was interrupted", { error: String(error) })
       );

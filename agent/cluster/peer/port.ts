@@ -24,7 +24,7 @@ import { answerEcho, ECHO } from "./echo.ts";
  * First byte of a TLS connection: a handshake record (RFC 8446 §5.1). Memberlist streams never start with it.
  */
 const TLS_HANDSHAKE = 0x16;
-/** Maximum number of attempts to find a port that is free for UDP and TCP. */
+/** Maximum number of attempts to find a port number that is free for both UDP and TCP. */
 const BIND_TRIES = 16;
 
 export interface PeerPortOptions {

@@ -316,7 +316,7 @@ export class LocalWorkloads {
     const startedMs = now();
     while (now() - startedMs < target.withinMs) {
       const waitMs = Math.max(1, Math.min(MAX_RETRY_MS, (now() - startedMs) * RETRY_SHARE));
-      await sleep(waitMs); // An abort need not be checked here, because the next attempt then throws.
+      await sleep(waitMs); // This sleep ignores the abort signal. If the signal aborts, the next connection attempt throws.
       const conn = await this.#dial(workload, target);
       if (conn !== undefined) return conn;
     }

@@ -66,7 +66,7 @@ interface Search {
    * These are the first entries of {@linkcode SPARED}.
    */
   passes: readonly number[];
-  /** Application whose lock the caller holds. */
+  /** Name of the application that the caller has already locked, if any. */
   locked?: string;
   /**
    * If true, the revisions that `rollback` would restore are never deleted, except in the application

@@ -77,8 +77,9 @@ export class ImageChoice {
     const { digests, failures } = await this.ask(due, signal);
     for (const service of request.services) {
       const { imageRef, imageDigest } = service.template!;
-      // If the template already has a digest, as after a migration from Docker, record it as if it had been
-      // pulled. It is then remembered even after the application's removal.
+      // If the service already specifies its image's digest, as after a migration from Docker, record that
+      // digest for the image tag as if it had been pulled. The cluster then remembers the digest even after
+      // the application is removed.
       if (policyOf?.(service) !== undefined && imageDigest !== "" && this.isRegistryTag(imageRef)) {
         digests.set(imageRef, imageDigest);
       }

@@ -86,8 +86,8 @@ export class BackupRuns {
       // own error.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       if (error instanceof PauseTooLong) {
-        // Prune the repositories after this failed backup. Each attempt leaves preliminary snapshots, and
-        // there may never be a successful backup that would remove them.
+        // The backup has failed, but has left preliminary snapshots in the repositories. Prune them now,
+        // because there may never be a successful backup that would remove them.
         await confirmAll();
         for (const repository of open) await repositories.prune(repository, signal);
       }

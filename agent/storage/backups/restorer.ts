@@ -28,8 +28,8 @@ export interface RestoreOptions {
    */
   atMs?: number;
   /**
-   * Whether the backup must be from exactly `atMs`. An older backup may contain data that a restore has since
-   * rolled back, or be inconsistent with the other volumes.
+   * Whether only a backup made exactly at `atMs` is acceptable. An older backup could be inconsistent with
+   * the backups of other volumes, or bring back data that an earlier restore has discarded.
    */
   isExact?: boolean;
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */

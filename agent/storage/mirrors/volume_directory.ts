@@ -23,8 +23,9 @@ export class VolumeDirectory {
   }
 
   /**
-   * Returns whether the volume's directory has the marker file `mirrored`. If so, the directory does not show
-   * whether the current data is in the disk image or in plain files; only the volume's replicated state does.
+   * Returns whether the volume's directory has the marker file `mirrored`. The data of a marked volume can be
+   * in a disk image or in ordinary files. Only the volume's replicated state tells which of the two is
+   * current.
    */
   async isMarkedAsMirrored(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;

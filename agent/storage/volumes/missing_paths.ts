@@ -20,7 +20,8 @@ export async function requirePaths(
       if (await isMissing(mount.source)) throw absence(mount.source);
     } else if (mount.type === "volume" && mount.awaitsSubpath && mount.subpath) {
       const root = store.dataPath(mount.name);
-      // If the whole volume is missing, leave that to another check, which has its own error.
+      // Report the missing subdirectory only if the volume exists. A missing volume is reported elsewhere,
+      // with a different error.
       if (await isMissing(`${root}/${mount.subpath}`) && !await isMissing(root)) {
         throw absence(`./${mount.subpath}`);
       }

@@ -76,8 +76,9 @@ async function removePart(
   { own, others, ...command }: ProjectPart & Pick<Targets, "api" | "options" | "io">,
 ): Promise<number> {
   const { api, options, io } = command;
-  // If no rollout has succeeded yet, remove the whole application. Removing only some services would retry
-  // the rollout of the others.
+  // Keep the application's other services, unless it has never been deployed successfully (revision 0). In
+  // that case remove all of it, because removing only some services would retry the failed deployment of the
+  // others.
   const staying = revision === 0n ? [] : others;
   const services = staying.length === 0 ? [] : own.map(({ name }) => name);
   if (services.length > 0 && ["running", "partly stopped"].includes(status)) {

@@ -225,7 +225,8 @@ function plainScalar(text: string): string | number | boolean | null {
   if (["true", "True", "TRUE"].includes(text)) return true;
   if (["false", "False", "FALSE"].includes(text)) return false;
   const number = INTEGER.test(text) ? integer(text) : FLOAT.test(text) ? Number(text) : NaN;
-  // Larger numbers stay text, because they would lose digits.
+  // Keep the value as text if it is not a number, or is too large for a JavaScript number to hold all its
+  // digits.
   return Number.isNaN(number) || Math.abs(number) > Number.MAX_SAFE_INTEGER ? text : number;
 }
 

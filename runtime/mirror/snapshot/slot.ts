@@ -47,8 +47,9 @@ export class Slot {
   }
 
   /**
-   * The QEMU command-line option that adds the block node into which a snapshot can later be inserted. It
-   * must come after the option of the block node below it.
+   * The QEMU command-line option that adds a placeholder to the volume's chain of block nodes. A snapshot can
+   * later be inserted at this placeholder. The option must come after the option that defines the next lower
+   * block node.
    */
   get option(): DaemonOption {
     return ["blockdev", this.#leadingTo(this.#below)];

@@ -42,9 +42,9 @@ export function continued(coverage: Coverage, fromMs: number, visibility: Visibi
 }
 
 /**
- * Takes the list of periods that says how completely a node observed the cluster. Returns a copy in which no
- * time from `fromMs` on counts as fully observed, so that the history of that time is fetched from another
- * node.
+ * Marks this node's incident history as possibly incomplete from `fromMs` on, so that this part is fetched
+ * from another node. `coverage` lists how much of the cluster the node could see in each period. The result
+ * is a copy in which it saw at most a minority from `fromMs` on.
  */
 export function doubted(coverage: Coverage, fromMs: number): Coverage {
   const later = [

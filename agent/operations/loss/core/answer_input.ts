@@ -4,8 +4,8 @@ import type { Outage } from "./outage.ts";
 import type { Snapshot } from "./snapshot.ts";
 
 /**
- * The input for the summary of a check. `Snapshots.addBackups` and the probes of a check make the summary
- * more exact, but are not required.
+ * The data from which `hypercore check` writes its summary of the cluster's health. Backup data from
+ * `Snapshots.addBackups` and probe results make the summary more exact, but are optional.
  */
 export interface AnswerInput {
   snapshot: Snapshot;

@@ -46,8 +46,8 @@ export class AppBackups {
   }
 
   /**
-   * Whether backups exist only on the offsite target, as on a single machine. See {@linkcode
-   * Backups.isOnlyOffsite}.
+   * Whether backups are stored only at the offsite target, outside the cluster, and not on other nodes. That
+   * is the case in a cluster of one machine. See {@linkcode Backups.isOnlyOffsite}.
    */
   get isOnlyOffsite(): boolean {
     return this.#options.backups.isOnlyOffsite;

@@ -13,7 +13,9 @@ import { hasCompleted, waitOf } from "./readiness.ts";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
-/** A member of a stateful set during one evaluation. */
+/**
+ * The replicas that make up one member of a stateful set, a group whose members are updated one at a time.
+ */
 interface MemberState {
   /** The replicas of this member of the stateful set that should be running. */
   wanted: readonly DesiredReplica[];

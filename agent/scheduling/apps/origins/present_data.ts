@@ -9,8 +9,9 @@ import { type GuardedMount, GuardedMountSchema } from "../../../../proto/gen/hyp
 import { isSeededVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
 
 /**
- * Returns the guarded mounts (those whose source may change only if the user confirms it) that apply once
- * these services run. If several services have the same name, the last one wins.
+ * Returns the application's guarded mounts as they will be once `services` are deployed. A mount is guarded
+ * if changing its source needs the user's confirmation. If several services have the same name, the last one
+ * counts.
  */
 export function guardsWith(
   services: readonly Service[],

@@ -17,7 +17,10 @@ const NONCE_BYTES = 16;
 const MAC_BYTES = 16;
 const ID_BYTES = 32;
 const LENGTH_BYTES = 4;
-/** Flags in the first byte of an entry in a pack's header. */
+/**
+ * Bit flags in the first byte of each header entry of a restic pack file: the blob is a tree, and the blob is
+ * compressed.
+ */
 const TREE = 1;
 const COMPRESSED = 2;
 /** First byte of a compressed index. */

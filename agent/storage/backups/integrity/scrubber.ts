@@ -44,8 +44,8 @@ export interface ScrubberOptions extends Pick<CheckedRepository, "restic"> {
 /** What this node remembers in memory about checking one backup repository for damage. */
 interface Memory {
   /**
-   * Time of the latest verification of the repository's file contents after which the check for missing files
-   * has also completed, in milliseconds since the epoch.
+   * A check of the backup repository first reads its files, and then looks for missing files. This is the
+   * time of the reading in the latest check that completed both parts, in milliseconds since the epoch.
    */
   checkedReadingMs?: bigint;
   /**

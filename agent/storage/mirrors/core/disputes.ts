@@ -47,7 +47,10 @@ export function isErrorOnRecord(value: Register): boolean {
   return hasError || (errorCount > 0 && mirrors.every(({ id }) => isDisputed(value, id)));
 }
 
-/** Returns the fields of a volume's replicated state that record an error in the primary's file system. */
+/**
+ * Returns the changes to a volume's replicated state after a file system error on its primary node. They
+ * count the error, and mark all other copies as disputed.
+ */
 export function afterError(value: Register): Fields {
   const { hasError, errorCount = 0 } = value.mirroring!;
   return {

@@ -83,8 +83,8 @@ export class TakeoverQueue {
   }
 
   /**
-   * Returns whether resyncs and comparisons must wait. They have lower priority than takeovers, because their
-   * volumes are already serving.
+   * Returns whether background resyncs and comparisons of mirrors must wait, because this node is taking over
+   * volumes from another node. Takeovers come first, because their workloads are down until they finish.
    */
   pausesRepairs(nowMs: number): boolean {
     return this.#isBusy(nowMs) && nowMs - this.#seriesMs < MAX_PAUSE_MS;

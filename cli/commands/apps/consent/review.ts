@@ -154,7 +154,10 @@ export function consentParagraph({ reaches }: Consent, { hasPathRows = false } =
   };
 }
 
-/** Returns the `--grant` value that allows an external access. */
+/**
+ * Returns the `--grant` value, in the form `KIND:NAME`, with which the user lets a project access something
+ * outside of it.
+ */
 export function grantName(reach: ExternalAccess): string {
   return `${reach.kind}:${shownName(reach)}`;
 }

@@ -65,8 +65,8 @@ export async function planSeeding(
 }
 
 /**
- * Returns the record that a volume was filled from this path of the project, as an entry of
- * `MountSources.copies`.
+ * Returns an entry for `MountSources.copies` which says that a volume's initial files were copied from this
+ * path in the project directory.
  */
 export function originOf({ volume, label }: SeededPath): VolumeOrigin {
   return create(VolumeOriginSchema, { volume, kind: "project", path: label });

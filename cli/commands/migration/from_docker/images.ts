@@ -52,8 +52,9 @@ export async function findImages(
       isBuilt || parseImageName(Config.Image)?.name === reference.name
     );
     const builder = reference.repository.split("/")[1];
-    // Also try the default image name, because an image that was migrated back from the cluster lacks
-    // Compose's labels.
+    // List the names under which Docker may have the service's image. For a built image, include Compose's
+    // default name PROJECT-SERVICE, because an image that was migrated back from the cluster cannot be found
+    // by Compose's labels.
     const names = isBuilt
       ? [
         ...named.map(({ Config }) => Config.Image),

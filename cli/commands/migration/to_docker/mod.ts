@@ -282,8 +282,9 @@ async function undo(projects: readonly CopyingProject[], run: Run): Promise<void
   const { departures, stoppedServices } = journal.changes;
   const findAll = () =>
     Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
-  // If the removal of several applications has begun, let the cleanup process complete the migration.
-  // Restarting only the remaining ones would split the site between Docker and the cluster.
+  // Do not roll back if several applications are migrating back to Docker together and their removal from the
+  // cluster has begun. Some would then run in Docker and the others in the cluster. The background cleanup
+  // process completes the migration instead.
   if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(CONTINUES_IN_BACKGROUND);
   await undoMigration(journal, run);
   const states = await findAll();
