@@ -236,5 +236,5 @@ export interface BeaconConfig {
 export type RegistryEndpoint =
   /** `base` is a URL without a trailing slash. */
   | { kind: "http"; base: string }
-  /** IPv6 hosts have no brackets. */
+  /** A registry that is reached over TCP. An IPv6 address in `host` has no brackets. */
   | { kind: "tcp"; host: string; port: number };

@@ -52,8 +52,8 @@ class TokenScope implements Scope {
       if (this.covers(nameOf(workload.sourceRequest))) return workload.id;
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
-      // Accept a name in the token's scope even if no such workload exists, because the log of a removed
-      // workload can still be read by name.
+      // No such workload exists. Still accept the name if the token's scope includes it, because the log of a
+      // removed workload can be read by name.
       if (!idOrName.includes("/") && this.coversWorkload(idOrName) && !LIKE_ID.test(idOrName)) {
         return idOrName;
       }

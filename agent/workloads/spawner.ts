@@ -217,8 +217,8 @@ async function start(
     context.emit("failed", workload, "the spawn failed");
     throw error;
   } finally {
-    // If the spawn failed before the container was created, the workload is still "starting". After later failures, a stop in
-    // progress removes the workload.
+    // Forget the workload if the spawn failed before its container was created, in which case the phase is
+    // still "starting". After a later failure, the workload is already being stopped, which removes it.
     if (workload.phase === "starting") context.forget(workload);
   }
 }

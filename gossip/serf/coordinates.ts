@@ -72,7 +72,8 @@ export class CoordinateClient {
   /** Returns this node's coordinate, encoded as the payload for acks. The encoded form is cached until the coordinate changes. */
   payload(): Uint8Array {
     if (this.#encoded?.of !== this.#own) {
-      // Copied, because the encoded bytes are a view of a larger buffer, which the cache would keep in memory.
+      // Copy the encoded bytes with `slice`. They are a view of a larger buffer, which the cache would
+      // otherwise keep in memory.
       this.#encoded = { of: this.#own, bytes: encodePingPayload(this.#own).slice() };
     }
     return this.#encoded.bytes;

@@ -62,7 +62,8 @@ function completeList(): Disposable {
     Deno.env.set(FILE, path);
     undo.defer(() => before === undefined ? Deno.env.delete(FILE) : Deno.env.set(FILE, before));
   } catch {
-    // Continue without the file, because the agent must start even on a full disk.
+    // Continue without the temporary file of CA certificates, because the agent must start even on a full
+    // disk.
   }
   return undo;
 }

@@ -387,7 +387,10 @@ class BackgroundFlush implements AsyncDisposable {
   #flushing?: Promise<void>;
   #failure: unknown;
 
-  /** `file` must not be the handle that writes the data, because operations on the same handle wait for each other. */
+  /**
+   * `file` is the handle used for flushing. It must differ from the handle that writes the data, because
+   * operations on the same handle wait for each other.
+   */
   constructor(file: Deno.FsFile) {
     this.#file = file;
   }

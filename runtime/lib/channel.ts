@@ -16,7 +16,9 @@ export class Channel<T> {
   #end: { error?: unknown } | undefined;
   #wake = () => {};
 
-  /** `what` describes the items in the error message for a slow reader. */
+  /**
+   * Creates a channel. `what` names its items, for the error that a reader gets if it falls too far behind.
+   */
   constructor(what: string) {
     this.#what = what;
   }

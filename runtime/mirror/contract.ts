@@ -556,8 +556,8 @@ export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
   /** Unique name of the dirty bitmap, `[\w-]{1,64}`. */
   bitmap: string;
   /**
-   * Which of two steps the mirror takes. If false, it starts the new dirty bitmap. If true, it drops the
-   * previous bitmap, because all copies have received the writes from before the new one was started.
+   * If false, the mirror starts the new dirty bitmap. If true, the mirror drops the previous bitmap, because
+   * all copies of the volume have received the writes that came before the new bitmap.
    */
   isSettled: boolean;
 }

@@ -114,7 +114,10 @@ export interface ManagedMount {
    * only while the directory's files are unavailable.
    */
   failing: HostMount;
-  /** The upper mount with the actual files. Absent while the files are unavailable on this node. */
+  /**
+   * The mount that shows the managed directory's files, stacked on top of `failing`. Absent while the files
+   * are unavailable on this node.
+   */
   live?: HostMount;
 }
 

@@ -41,7 +41,10 @@ export interface ProbeReport {
   failure?: string;
 }
 
-/** What the cluster's health check already knows about the nodes before it probes them. */
+/**
+ * What `hypercore check` knows before it probes the network: which nodes have responded, and which tunnels
+ * work.
+ */
 export interface ProbePreconditions {
   hasAnswered(id: string): boolean;
   /** Reports whether the tunnel works from one node to another. */

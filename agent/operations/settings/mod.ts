@@ -220,7 +220,10 @@ export class Settings implements Feature {
     return this.node.settings.update({ ...stored, isComplete: this.#isComplete });
   }
 
-  /** Like `#apply`, but logs a failure. Returns whether it has succeeded. */
+  /**
+   * Applies the cluster's stored settings to this node. Logs a failure instead of throwing, and returns
+   * whether the settings were applied.
+   */
   #follow(): Promise<boolean> {
     return this.#apply().then(() => true, (error) => {
       this.node.log.error("cannot apply the cluster's settings", { reason: reasonOf(error) });

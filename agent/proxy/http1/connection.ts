@@ -160,8 +160,8 @@ export class Http1Connection implements Connection, Watched {
     this.deadlineMs = Infinity;
     if (this.#phase === "head") this.#expire();
     else if (this.#phase === "answered" && this.#exchange?.connection) {
-      // The workload has stopped reading the request. Closing the connection to the workload makes the next
-      // write fail, which ends the wait.
+      // The workload has responded and no longer reads the request body, so a write to it may be blocked.
+      // Close the connection to the workload to make that write fail.
       this.#exchange.drop();
       this.#linger();
     } else this.close();

@@ -125,7 +125,10 @@ export class RouteTable {
     return routeOf(this.#find(hostPort, authority));
   }
 
-  /** Returns the rules of a host name; undefined if it has none. See `admit` in rules/admission.ts. */
+  /**
+   * Returns the routing rules for a host name on a port; undefined if there are none. `admit` in
+   * rules/admission.ts applies them to a request.
+   */
   rulesOf(hostPort: number, authority: Authority): HostRules<Target> | undefined {
     const found = this.#find(hostPort, authority);
     return found instanceof HostRules ? found : undefined;

@@ -59,7 +59,7 @@ export interface WaitOptions {
 export class Wait {
   readonly #startedMs = performance.now();
   readonly #slots: PoolSlot[] = [];
-  /** Time from `#startedMs` until the last attempt to deliver the request, in milliseconds. */
+  /** How long the request may wait for its workload, in milliseconds from `#startedMs`. */
   #patienceMs = 0;
   #failures = 0;
   #drops = 0;

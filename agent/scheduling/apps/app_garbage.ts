@@ -62,8 +62,8 @@ interface Evicted {
 
 interface Search {
   /**
-   * For each pass of the garbage collection, the number of earlier revisions that every application keeps.
-   * These are the first entries of {@linkcode SPARED}.
+   * How many old revisions each application keeps, with one number for each attempt of the garbage collection
+   * to free space. The numbers are the first entries of {@linkcode SPARED}.
    */
   passes: readonly number[];
   /** Name of the application that the caller has already locked, if any. */

@@ -110,7 +110,8 @@ export class AppStore
    */
   readonly #rules = new Map<string, ApplicationRules>();
   /**
-   * Cached results of {@linkcode hasCopies}. An entry is dropped when a record of the application changes.
+   * Cached results of {@linkcode hasCopies}, by application. An entry is dropped when a record of the
+   * application changes.
    */
   readonly #hasCopies = new Map<string, boolean>();
   /** Application records whose invalid routes have already been logged, so that each is logged only once. */

@@ -68,8 +68,9 @@ export class History {
   }
 
   async *#send(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
-    // If a container was removed before the client began to follow the logs, its lines get no position to
-    // resume from, because a resumed call skips that container anyway.
+    // A client that reconnects resumes each log from the last position that it has received. Send no position
+    // if the container was removed before the client began to follow the logs, because a resumed call skips
+    // such a container.
     const isPast = log.removedMs !== undefined &&
       log.removedMs < (this.#request.resume?.followingMs ?? Infinity);
     for await (const lines of this.#lines(log, range)) {

@@ -172,8 +172,9 @@ export class Spreading {
     const sets = statefulSets(releases, (service) => withData.has(service));
     const circles = [
       own.replicaIds,
-      // Include services whose names differ only in a number (such as `etcd1` and `etcd2`) even if they have
-      // no volumes. Their image may declare some, which is unknown before its first start.
+      // Also spread services whose names differ only in a number (such as `etcd1` and `etcd2`) over different
+      // nodes, even if they list no volumes. Their image may declare volumes, which is unknown before the
+      // first start.
       releases.flatMap(({ service, replicaIds }) => areNumbered(own.service!, service!) ? replicaIds : []),
       otherMembers(sets, (replica) => replica.id === id).map((replica) => replica.id),
     ].map((ids) => ids.filter((other) => other !== id));

@@ -309,7 +309,10 @@ interface Holder {
    * soon.
    */
   isEnding: boolean;
-  /** Suffix of the error message if the owner's node is unreachable; otherwise empty. */
+  /**
+   * Text that is appended to the "name is taken" error if the name belongs to something on an unreachable
+   * node. Otherwise empty.
+   */
   where: string;
 }
 

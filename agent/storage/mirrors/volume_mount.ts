@@ -270,8 +270,8 @@ export class VolumeMount {
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
-      // If the volume has no mirrors, do not record the unmount in its replicated state. The next mount then
-      // counts as a continuation of this one, and needs no majority.
+      // If the volume has no mirrors, unmount it without updating its replicated state. That state then still
+      // describes a mounted volume, so this node can mount it again without a majority of nodes.
       if (isMounted) {
         await (isSoleCopy(this.value)
           ? this.#perform({ kind: "unmount" })

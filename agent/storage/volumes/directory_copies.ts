@@ -56,8 +56,8 @@ export class DirectoryCopies {
     signal.throwIfAborted();
     let steps: Promise<unknown> = Promise.resolve();
     this.#prepared.set(name, async (step, call) => {
-      // Allow no further copying of the directory after the final pass, because workloads may then write to
-      // the volume.
+      // After the last copy pass (`finish`), accept no more passes from the host directory into the volume,
+      // because they could overwrite what workloads write to the volume.
       if (step === "finish") this.#prepared.delete(name);
       using scope = new AbortScope([signal, call]);
       await (steps = steps.then(async () => {

@@ -304,9 +304,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       const directory = options.coveredFolders().find(({ volume }) => volume === request.name);
-      // Refuse to remove the volume of a managed directory that is not set up on any node, as after a
-      // disaster recovery. If the directory is set up on a node, the volume's primary decides instead whether
-      // the volume may be removed.
+      // Refuse to remove the volume of a managed directory if no node has that directory set up, as after a
+      // disaster recovery. If a node has it set up, the check is left to the volume's primary.
       if (
         directory !== undefined && !request.lost &&
         volumeRecords.homes.ofVolumes([request.name]) === undefined

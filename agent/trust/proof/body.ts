@@ -409,8 +409,9 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
   const other = SAME_LOG.find((field) => previous[field] !== next[field]);
   if (other !== undefined) return `${other} differs from the previous proof`;
   if (previous.kind === "stop") {
-    // After a proof that records the workload's stop, the next proof must be from a new instance, with a
-    // higher generation. That happens, for example, when the workload moves back to this node.
+    // The previous proof (a signed usage report) recorded that the workload stopped. A further proof is valid
+    // only if the workload was started again, which raises its generation. That happens, for example, when it
+    // moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
   } else {
     // Allow `hypervisor_type` to differ from the previous proof if the virtual machine has booted again,

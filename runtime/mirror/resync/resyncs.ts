@@ -181,9 +181,9 @@ export class Resyncs {
         return unite(found.extents.data, found.extents.holes);
       },
     });
-    // Do not start the resync while the volume's writes are blocked. If writes hang during a resync, the
-    // resync is canceled and no in-sync mirror is blamed. Restarting it at once would therefore keep a failed
-    // in-sync mirror from ever being dropped.
+    // Wait for the volume's blocked writes to complete before starting a resync. Hanging writes cancel a
+    // running resync without marking any in-sync mirror as failed. If resyncs restarted at once, an in-sync
+    // mirror that blocks the writes would therefore never be dropped.
     await front.drain(signal);
     const learner = await whileSteady(async () => {
       if (await image.sizeBytes() !== layout.sizeBytes) {

@@ -26,8 +26,8 @@ export const VOLUME_NODE = "volume";
 export const SNAPSHOT_PREFIX = "snapshot";
 
 /**
- * A place in the block graph of a volume's front-end QEMU daemon at which the copy-before-write filter of one
- * snapshot can be inserted. Its methods throw `failed`.
+ * A position in the QEMU block graph of a mounted volume where a copy-before-write filter can be inserted, to
+ * take one snapshot of the volume. The methods throw `failed`.
  */
 export class Slot {
   readonly name: string;

@@ -4,7 +4,7 @@ import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_
 export type Tone = "bad" | "warn" | "busy" | "good" | "idle";
 
 const TONES: Readonly<Record<string, Tone>> = {
-  // Statuses of workloads
+  // The following keys are statuses of workloads.
   running: "good",
   healthy: "good",
   completed: "idle",

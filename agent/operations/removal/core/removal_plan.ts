@@ -153,8 +153,8 @@ function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
 }
 
 /**
- * Finds a new node for each group of workloads and volumes. For active workloads this is only a forecast,
- * because each move chooses its own target.
+ * Plans a new node for each group of workloads and volumes on the node that is being removed. For active
+ * workloads this is only a forecast, because each move chooses its own target.
  */
 function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
   const { snapshot, own, self, others } = scene;

@@ -274,8 +274,8 @@ export class MuxSession implements StreamCarrier, Watched {
         return;
       case FrameType.goAway:
         this.isGoingAway = true;
-        // Announce the streams that have not sent a frame yet. The peer closes the connection once its known
-        // streams have ended and its last ping is answered, which would cut off these streams.
+        // The peer is shutting down. Send an empty frame on each stream that it has not heard of yet.
+        // Otherwise it would close the connection as soon as the streams that it knows have ended.
         for (const stream of this.#streams.values()) {
           if (stream.state.flags & Flag.syn) this.#sendOf(stream, FrameType.windowUpdate, 0);
         }

@@ -6,8 +6,8 @@ import type { ReceiveWindow } from "./windows.ts";
 /** Error of a stream whose connection was lost. */
 export class SessionLost extends Deno.errors.ConnectionReset {
   /**
-   * `wasKept`: whether the session had already received stream data when the stream was opened. If so, the connection may have been
-   * lost while idle.
+   * `wasKept` is true if the stream was opened on a reused connection, one that had already received stream
+   * data. Such a connection may have been lost while it was idle.
    */
   constructor(message: string, readonly wasKept: boolean) {
     super(message);

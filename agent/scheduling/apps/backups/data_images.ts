@@ -30,7 +30,7 @@ export interface ReplicaImage extends RunImage {
 export interface UnnamedStarts {
   /** Services whose stopped replicas would be started again. Completed replicas are not restarted. */
   resumed: readonly string[];
-  /** Services that get new replicas. */
+  /** Names of the services for which the command would start new replicas. */
   renewed?: readonly string[];
   action: string;
 }

@@ -112,7 +112,7 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     const journal = this.#journal;
     const [first] = this.attempts;
     const { io } = first;
-    // A second ctrl-c must not stop the command before the services run again.
+    // Ignore a second ctrl-c, so that the rollback can get the services running again.
     using _ignored = untilInterrupted(io);
     const outcome = await this.#undo(journal, first).catch((error) =>
       io.err(formatLines([`warning: ${reasonOf(error)}; the rollback is retried in the background`]))

@@ -218,9 +218,9 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
 }
 
 /**
- * Checks whether Docker may have data that the cluster lacks. Returns undefined if the cluster has all of the
- * project's volumes, and they were created after Docker last started the project. Otherwise returns the
- * notice `found`, with the details.
+ * Takes a notice (`found`) that the project also exists in Docker, and checks whether Docker may have data
+ * that the cluster lacks. If so, returns the notice with details. Returns undefined if the cluster has all of
+ * the project's volumes, and they were created after Docker last started the project.
  */
 async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
   const { project: { application }, api } = deployment;

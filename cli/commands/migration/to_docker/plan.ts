@@ -195,8 +195,9 @@ function isMigratedBack({ state, volumes, inventory }: ReturningProject): boolea
 }
 
 /**
- * Returns the names of the shared volumes that other applications have migrated back to Docker, or migrate in
- * this run. Throws if the owner of such a volume stays in the cluster.
+ * Returns the names of the volumes that this project shares with other applications, and that those
+ * applications migrate back to Docker, earlier or in the same command. Throws if the application that owns
+ * such a volume stays in the cluster.
  */
 function returnedByOthers(leaving: Omit<ReturningProject, "volumes">): string[] {
   const { project, known, inventory, together } = leaving;

@@ -51,7 +51,7 @@ export class StateBroadcaster {
    * digest instead.
    */
   #hasNewRecords = false;
-  /** Last announced digest of this node's records. */
+  /** The digest of this node's records that was last sent to other members by gossip. */
   #digest = 0n;
   /**
    * Number of gossip events that this node has sent since it last included the digest of its records in one.

@@ -376,7 +376,10 @@ interface Need {
   /** Timer that expires when the fetch is due. */
   timer?: Timer;
   failures: number;
-  /** Start time of the fetch; undefined while it is pending. */
+  /**
+   * Time at which the fetch of the node's state started, in milliseconds; undefined if it has not started
+   * yet.
+   */
   sinceMs?: number;
   /** Whether another fetch of the node's state was requested while this fetch was running. */
   again: boolean;
