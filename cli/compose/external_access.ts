@@ -133,8 +133,8 @@ export class AccessCollector {
   }
 
   /**
-   * Like {@linkcode read}, for a Compose file or variable file. Throws {@linkcode UsageError}, in which the
-   * file is called `shown`.
+   * Reads a Compose file or variable file as UTF-8 text, through {@linkcode read}. Throws {@linkcode
+   * UsageError}, whose message uses `shown` as the file's name.
    */
   readText(path: string, shown: string): string {
     try {

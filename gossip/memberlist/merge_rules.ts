@@ -79,7 +79,10 @@ export class MergeRules {
     delegate.nodeJoined(self);
   }
 
-  /** Adds nodes as alive without a broadcast. */
+  /**
+   * Adds the given nodes to the member table as alive, without telling other members by gossip. Skips nodes
+   * that are already known.
+   */
   preload(nodes: readonly AliveRecord[]): void {
     const { table, nowMs, delegate } = this.#ctx;
     for (const aliveRecord of nodes) {

@@ -112,7 +112,10 @@ export class Suspicion {
       confirmedShare: number;
       /** Time reserved for a final probe, in milliseconds. `expire` is called this long before the suspicion timeout. */
       leadMs: number;
-      /** Called `leadMs` before the timeout, with the number of confirmations. */
+      /**
+       * Called `leadMs` before the suspicion times out, with the number of other nodes that have confirmed
+       * the suspicion.
+       */
       expire: (confirmations: number) => void;
     },
   ) {

@@ -15,7 +15,10 @@ export type DialResult =
   /** `refused`: whether the peer returned an error, or a response that cannot be decrypted. */
   | { error: string; refused?: boolean };
 
-/** Opens outgoing streams, and responds on accepted ones. */
+/**
+ * The gossip protocol's stream connections (TCP). Opens streams to other nodes, and responds on the streams
+ * that other nodes open.
+ */
 export class Streams {
   readonly #ctx: Context;
   readonly #open = new Map<number, (result: DialResult) => void>();

@@ -29,7 +29,10 @@ export class LamportClock {
     return this.#time++;
   }
 
-  /** Advances the clock past the time of a message. Returns false if that time is implausible. */
+  /**
+   * Advances this Lamport clock past the time in a received message. Returns false if that time is
+   * implausibly far ahead.
+   */
   witness(time: number): boolean {
     return this.#follow(time, this.#time + MAX_LEAP);
   }

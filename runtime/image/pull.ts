@@ -167,8 +167,8 @@ class Pull {
   }
 
   /**
-   * Whether another attempt may succeed, because the registry has failed and a node that may have the image
-   * did not respond.
+   * Whether repeating the failed pull may succeed. That is so if the registry has failed, and a node that may
+   * have the image did not respond.
    */
   get isRetryable(): boolean {
     return this.#source.isRetryable;

@@ -116,8 +116,9 @@ ${service}
     await output("systemctl", ["start", "--no-block", name]);
   };
   if (needsNetwork) await runBefore(LATE_UNITS);
-  // Order the unit before basic.target, so that the whole boot waits for it. systemd rejects that if the
-  // mount itself waits for an ordinary service. In that case, make only the units in `LATE_UNITS` wait.
+  // Order the unit before basic.target, so that the whole boot waits for the unit. systemd rejects this
+  // ordering as a cycle if the mount itself waits for an ordinary service. In that case, make only the units
+  // in `LATE_UNITS` wait.
   else await runBefore(["basic.target"]).catch(() => runBefore(LATE_UNITS));
 }
 

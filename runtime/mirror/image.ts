@@ -282,8 +282,9 @@ export class Image {
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
     await using file = await open(this.path);
     const { size: sizeBytes } = await file.stat();
-    // If the file system reaches into the last part of the image, the image has no trailer for a version
-    // stamp. The last sector is then workload data, even if it looks like a stamp.
+    // A disk image normally ends with a trailer that holds a version stamp. If the file system is so large
+    // that it extends into that area, there is no trailer. The last sector is then workload data, even if it
+    // looks like a stamp.
     if (await superblockSize(file) > sizeBytes - TRAILER_BYTES) return { sizeBytes };
     const sector = Buffer.alloc(STAMP_BYTES);
     await file.read(sector, 0, STAMP_BYTES, sizeBytes - STAMP_BYTES);

@@ -70,7 +70,7 @@ export class DirectoryMounts {
     return { base: dataPath, subpath };
   }
 
-  /** Reports whether {@linkcode mount} has anything to do for a spec. */
+  /** Reports whether an OCI runtime spec has any directory mounts that {@linkcode mount} must prepare. */
   isNeeded(spec: Record<string, unknown>): boolean {
     return mountsOf(spec).some((mount) => isDirectoryMount(mount) && this.#partOf(mount)?.subpath !== "");
   }

@@ -280,8 +280,8 @@ export class Members implements AsyncDisposable {
     const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
       dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
     });
-    // Also schedule the removal of the records signed by revoked nodes, for revocations that this node
-    // learned of during startup.
+    // The listener above sees only new revocations. For the nodes whose revocation this node learned of
+    // during startup, schedule the removal of the records that they signed.
     if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
     const stop = membership.listen({ members: note });
     note();

@@ -345,7 +345,10 @@ export class RecordStore implements Records, AsyncDisposable {
     this.onDropped();
   }
 
-  /** Notes that this node has all records of another member. */
+  /**
+   * Notes, in memory and on disk, that this node has completed a sync of the cluster's records with another
+   * member at least once.
+   */
   synced(): void {
     const { table } = this;
     if (table.hasSynced) return;
@@ -393,7 +396,10 @@ export class RecordStore implements Records, AsyncDisposable {
     await this.#writing;
   }
 
-  /** Writes a record, or without `value` a tombstone. With `basis`, does nothing if the record has another version. */
+  /**
+   * Writes a record, or a tombstone if `value` is absent. If `basis` is given, writes only if the stored
+   * record still has that version.
+   */
   async #write(
     key: string,
     options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },

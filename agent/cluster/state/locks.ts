@@ -202,8 +202,8 @@ export interface LockAnswer {
   /** Description of the current holder if the lock is refused; empty if it is granted. */
   holder: string;
   /**
-   * Id of the node whose state was changed under the previous lock on this key; empty if there is none. The caller must fetch
-   * this state before it continues.
+   * Id of the node whose published state was changed by the previous holder of this lock; empty if there is
+   * none. The new holder must fetch that node's state before it continues, to see the change.
    */
   nodeId: string;
 }

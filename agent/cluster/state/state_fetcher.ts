@@ -96,8 +96,8 @@ export class StateFetcher {
     const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];
     const isWitness = !nodeIds.includes(effect.nodeId);
-    // Limit the number of unanswered requests to confirm a failure. They are repeated every second, which
-    // would add load to nodes that are already too busy to respond.
+    // Limit the number of unanswered requests that ask other nodes to confirm a node's failure. Such requests
+    // are repeated every second, which would add load to nodes that are already too busy to respond.
     if (isWitness && (this.#awaited.has(effect.nodeId) || this.#liveAwaited() >= MAX_AWAITED_WITNESSES)) {
       return;
     }

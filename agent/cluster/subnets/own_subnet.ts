@@ -198,8 +198,8 @@ function firstSubnet(config: AgentConfig, { assigned, ...routes }: OwnSubnetOpti
       ...pool === undefined && ranges.pool !== DEFAULT_POOL && { pool: ranges.pool },
     };
   }
-  // Pick a random subnet. Without enrolment, a node starts before it has reached a member that could assign
-  // one.
+  // Pick a random subnet. A node that has not enrolled with a member starts before it has reached the
+  // cluster, so no member could assign it a subnet.
   const needs = {
     ...routes,
     pool: pool ?? DEFAULT_POOL,

@@ -74,8 +74,8 @@ export class DomainRoutes {
 
   /**
    * Applies changes to the proxy's routes, and returns the changes with HTTPS routes added. Returns all
-   * routes instead if the certificates have changed, or if a workload has started or stopped publishing port
-   * 443.
+   * routes, not just the changed ones, if the certificates have changed or if a workload has started or
+   * stopped publishing the HTTPS port.
    */
   add(
     changes: RouteChanges,

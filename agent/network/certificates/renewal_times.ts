@@ -43,7 +43,10 @@ export class RenewalTimes {
     return Math.max(timeMs, storedAtMs + Math.min(MIN_AGE_MS, MIN_AGE_SHARE * (notAfterMs - notBeforeMs)));
   }
 
-  /** Reports whether the renewal window of a certificate should be requested again. */
+  /**
+   * Reports whether it is time to ask the certificate authority again when this certificate should be renewed
+   * (its renewal window).
+   */
   isOutdated(certificate: StoredCertificate): boolean {
     const waitMs = (this.#windows.get(certificate)?.askMs ?? 0) - this.#options.nowMs();
     // If the next request is further away than the longest possible delay, the clock was set back, so request

@@ -133,9 +133,9 @@ export function isLabel(text: string): boolean {
 /**
  * Returns the label, `GENERATION.NUMBER`, that identifies the snapshots of the next offsite backup.
  *
- * The label must differ from those of failed attempts, whose snapshots must not become part of this backup.
- * Counting up from the labels in the repository is not enough, because such snapshots may still be on the
- * nodes. So the number is at least the current time.
+ * The label must not have been used by a failed attempt, or that attempt's snapshots would become part of
+ * this backup. Those snapshots may not have been uploaded yet, so counting up from the labels in the offsite
+ * repository is not enough. The number is therefore at least the current time in milliseconds.
  */
 export function nextLabel(
   snapshots: readonly Snapshot[],

@@ -46,8 +46,9 @@ export class Zone {
       }
       for (const { address } of member.copies) this.#byAddress.set(address, member);
       for (const name of namesOf(member)) {
-        // Skip a name that ends with another application's name, so that no workload can hijack the
-        // connections to `SERVICE.APPLICATION`.
+        // Skip a name whose last label is the name of another application. Otherwise a workload could give
+        // itself an alias of the form `SERVICE.APPLICATION`, and receive the connections meant for that
+        // application's service.
         const last = name.slice(name.lastIndexOf(".") + 1);
         if (last !== name && last !== member.application && applications.has(last)) continue;
         if (!this.#byName.has(name)) this.#byName.set(name, []);

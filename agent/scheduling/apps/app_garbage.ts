@@ -95,8 +95,9 @@ export class AppGarbage {
   constructor(options: AppGarbageOptions) {
     this.#options = options;
     options.store.watchRemovals((name, removed) => {
-      // Restore wrongly deleted records one at a time and in order. A stored file counts as needed only after
-      // the application revision that refers to it has been restored.
+      // If records were deleted that the application still needs, restore them one at a time, in order. The
+      // order matters, because a stored file counts as needed only once the revision that refers to the file
+      // is back.
       this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
         options.log.error("cannot restore a deleted record that an application still needs", {
           key: removed.key,

@@ -186,8 +186,8 @@ export class Failback implements AsyncDisposable {
   }
 
   /**
-   * Returns the updated failback state of a group of replicas and volumes, and starts moving it to this node
-   * if that is due.
+   * Checks whether a group of replicas and volumes can fail back to its home node, which is this node. Starts
+   * the move if it is due, and returns the group's updated failback state.
    */
   #review({ home, group: before }: GroupOfHome, away: Away): HomeGroup {
     const key = keyOf(before, home);

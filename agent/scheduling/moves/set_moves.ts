@@ -13,8 +13,8 @@ export interface SetMovesOptions {
   core: Pick<ClusterCore, "replicas">;
   locks: Pick<Locks, "take">;
   /**
-   * Returns a replica's peers in its stateful sets: the replicas that should be running and are outside the
-   * replica's own group.
+   * Returns the other replicas of the stateful sets to which a replica belongs. Includes only replicas that
+   * should be running, and omits those that move together with this replica.
    */
   otherMembers(replica: Replica): readonly SetReplica[];
   /**

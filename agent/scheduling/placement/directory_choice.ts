@@ -129,8 +129,9 @@ export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
 }
 
 /**
- * Returns the records of the nodes on which a workload's bind-mounted host directories already have data,
- * according to rules 2 and 3 of {@linkcode chooseByDirectories}.
+ * Returns the entries that say on which nodes a workload's bind-mounted host directories already have data.
+ * This includes directories that other services of the application use; see rules 2 and 3 of {@linkcode
+ * chooseByDirectories}.
  */
 function homesOf(
   request: VmSpawnRequest,

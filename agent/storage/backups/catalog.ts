@@ -201,8 +201,8 @@ export function expiredSnapshots(
 }
 
 /**
- * Returns whether a new backup of `volumes` may expire or change the restore point of an earlier backup. It
- * may only if it includes all of that restore point's volumes that still exist.
+ * Returns whether a new backup may cause the earlier `backup` to expire or change. It may only if the new
+ * backup includes all volumes of the earlier one that still exist. `volumes` are those of the new backup.
  */
 export function isManaged(
   backup: Pick<Backup, "volumes">,

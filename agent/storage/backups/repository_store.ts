@@ -127,9 +127,9 @@ export class RepositoryStore {
       );
       left.sort((a, b) => Number(a.atMs - b.atMs));
       const reading = catalog.reading ?? firstReading();
-      // If the repository may be damaged, schedule a check of all its files now. Do not do so if the last
-      // check found unreadable files: a second I/O error counts as damage, so a temporary fault gets a day to
-      // go away first.
+      // If the backup repository may be damaged, schedule a check of all its files now, unless the last check
+      // already found unreadable files. A file that fails to be read twice counts as damaged, so the second
+      // attempt waits a day in case the fault is temporary.
       const isAllDue = isSuspect && reading.unreadable.length === 0;
       const contexts = Object.entries({
         ...catalog.contexts,
@@ -158,8 +158,9 @@ export class RepositoryStore {
   }
 
   /**
-   * Repairs the files of a backup repository that have spare copies, and reads back the other files that are
-   * due to check them for damage. Returns the repository's catalog, which contains the result.
+   * Checks a backup repository for damage. Files that have spare copies are repaired from those copies. The
+   * other files are read and verified if their periodic check is due. Returns the repository's catalog, which
+   * contains the result.
    */
   async readBack(
     repository: string,

@@ -170,8 +170,8 @@ export class Handover implements VolumeHandover {
       const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
         volume !== undefined
       );
-      // Transfer the ownership only if all received copies are still waiting to be accepted. Otherwise an
-      // earlier call has already transferred it, and has begun to accept them.
+      // Make this node the owner of the moved volumes only if none of the received copies has been accepted
+      // yet. If one has, an earlier call has already transferred the ownership.
       if (received.length === names.length) {
         const changes = received.flatMap(({ name, copy, createdAtMs }) =>
           copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }

@@ -284,7 +284,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await requireLiveFiles(paths);
   }
 
-  /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
+  /**
+   * Returns the mounts, with symbolic links resolved in the host paths of the bind mounts. Throws the errors
+   * of {@linkcode resolveSources}.
+   */
   async #resolve(
     mounts: readonly ContainerMount[],
     application: string | undefined,

@@ -291,10 +291,10 @@ function branchTo(
     { driver: "file", filename: path, locking: "off", discard: "ignore" },
     ["write", "write-zeroes", "discard", "flush", "block-status"].map((iotype) => ({ iotype })),
   );
-  // Block three kinds of requests that this job would send to the outdated mirror. Flushes are blocked, so
-  // that no commit waits for the mirror's disk. Writes of the version stamp are blocked, so that the mirror
-  // never looks complete. Requests to write zeros are blocked because they reach the mirror by another route;
-  // see `CopyJob.attach`.
+  // Block three kinds of requests that the resync's copy job would send to the outdated mirror:
+  // - Flushes, so that no commit waits for the mirror's disk.
+  // - Writes to the sector with the version stamp, so that the partly copied mirror never looks up to date.
+  // - Requests to write zeros, which reach the mirror by another route; see `CopyJob.attach`.
   const stamps = hasTrailer ? [{ iotype: "write", sector: sizeBytes / STAMP_BYTES - 1 }] : [];
   const children = [local, failing(target, [{ iotype: "flush" }, { iotype: "write-zeroes" }, ...stamps])];
   return {

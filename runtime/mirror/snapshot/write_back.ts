@@ -29,8 +29,8 @@ export interface Flushable {
 }
 
 /**
- * Flushes the page cache in rounds before a snapshot, as a live migration copies memory. The workloads' pause
- * then does not grow with the size of the cache.
+ * Flushes a volume's dirty pages repeatedly before a snapshot, while the workloads still run. Little is then
+ * left to flush while the workloads are paused, so the pause is short even with a large page cache.
  */
 export class WriteBack {
   readonly #volume: Flushable;

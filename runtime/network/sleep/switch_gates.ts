@@ -54,8 +54,9 @@ export type Wait =
 export type ActiveWait = Wait & { listening: readonly number[] };
 
 /**
- * Which subsystem has asked to hold connections to unavailable services: the one for service names in private
- * networks, or the one for published ports. Each has its own list of {@linkcode Wait}s.
+ * The subsystem that has asked to delay connections while a service is unavailable: "names" for connections
+ * to service names in private networks, "ports" for connections to published ports. Each subsystem has its
+ * own list of {@linkcode Wait}s.
  */
 export type WaitSource = "names" | "ports";
 

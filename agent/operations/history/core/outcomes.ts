@@ -22,9 +22,9 @@ export function endOf(
   const instances = affected.flatMap(({ id, instance }) => instance ? { id, ...instance } : []);
   if (instances.length === 0) return result(service?.replicas.length ? "replaced" : "removed");
   const moved = instances.filter(({ node }) => node !== incident.node);
-  // Decide whether the incident ended with a move to another node. If it is not about a node's failure, it
-  // can involve replicas on several nodes, but records only the last of these nodes. It then counts as moved
-  // only if all replicas have moved.
+  // Decide whether the incident ended with a move to another node. If a node has failed, one moved replica is
+  // enough. Other incidents can involve replicas on several nodes, but store only one of these nodes, so they
+  // count as moved only if no replica is on that node now.
   if (moved.length > 0 && (isAboutNode(incident) || moved.length === instances.length)) {
     const { mirrored, sourceRequest } = moved[0].state;
     const hasData = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;

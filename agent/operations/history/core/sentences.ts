@@ -237,8 +237,8 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
   const [{ kind, endedAtMs, visibility }] = parts;
   const down = parts.filter((part) => outageOf(part, nowMs) > 0);
   if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) return NOT_OBSERVED;
-  // Do not say that other replicas kept serving. In a planned shutdown, even a service's only replica keeps
-  // serving until it has been moved.
+  // For a planned shutdown, omit the phrase "other replicas kept serving". There may be no other replicas: a
+  // service's only replica also keeps serving until it has been moved.
   if (down.length === 0 && kind === "node-shutdown") {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
   }

@@ -55,8 +55,8 @@ export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
 export interface Blocker {
   reason: string;
   /**
-   * `reason` in the wording for a node that has actually died, rather than for a forecast. Absent if the
-   * wording is the same.
+   * Alternative wording of `reason` for when the node has already died. `reason` itself is worded as a
+   * forecast. Absent if both would be the same.
    */
   reasonNow?: string;
   remedy: string;
@@ -65,8 +65,8 @@ export interface Blocker {
 }
 
 /**
- * The predicted effect of a node's death on a workload. With the outcome `returns`, `reason` is set if the
- * workload would have to download its image, or would lack some files.
+ * The predicted effect of a node's death on a workload. If the workload would restart on another node (the
+ * outcome `returns`), `reason` is set only if it would have to download its image, or would lack some files.
  */
 export interface PredictedOutcome extends Partial<Blocker> {
   workload: WorkloadInfo;

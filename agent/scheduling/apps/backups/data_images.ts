@@ -65,14 +65,17 @@ export class DataImages {
       present.map(({ service, imageRef, digest }) => [service, { service, imageRef, digest }]),
     );
     for (const service of stopped) images.delete(service);
-    // If the last restore from a backup has left services stopped, use that backup's images for all services
-    // that are not running. Do not select them by the names of the stopped services, because a service may
-    // have been renamed since.
+    // If the last restore from a backup has left services stopped, take the images of all services that are
+    // not running from that backup. Matching only the names of the stopped services would miss a service that
+    // has been renamed since.
     const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
     return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
   }
 
-  /** Returns the images that an application had when it was removed. A restore does not change them. */
+  /**
+   * Returns the container images that an application last ran before it was removed. Restoring a backup does
+   * not change the result.
+   */
   lastDeployed(application: string): RunImage[] {
     return this.#options.versions.lastRun(application);
   }

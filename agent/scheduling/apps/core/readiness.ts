@@ -91,7 +91,10 @@ export function neverHealthy({ target, instances, rollout }: Situation): string[
   }).map(({ service }) => service!.name);
 }
 
-/** Reports whether a replica has completed its work. */
+/**
+ * Reports whether a replica has run to completion, according to its status or to the rollout's list of
+ * completed replicas.
+ */
 export function hasCompleted({ rollout, instances }: Situation, id: string): boolean {
   return rollout.completedIds.includes(id) || instances.get(id)?.workload.status === "completed";
 }

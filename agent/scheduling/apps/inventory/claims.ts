@@ -115,7 +115,10 @@ function secretsOf(services: readonly Service[]): string[] {
   return services.flatMap(({ template }) => requestedSecrets(template!));
 }
 
-/** Returns the names that lack the application's prefix, sorted and without duplicates. */
+/**
+ * Returns the names that do not start with the application's name as their prefix, sorted and without
+ * duplicates.
+ */
 function foreignNames(application: string, names: readonly string[]): string[] {
   return [...new Set(names)].filter((name) => !isNamedAfter(application, name)).sort();
 }

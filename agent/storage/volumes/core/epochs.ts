@@ -71,8 +71,9 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
   }
-  // The backup being restored contains changes that an earlier restore had rolled back. Of the other backups,
-  // only those from before the first restore are then known to belong to the history of the restored data.
+  // The backup being restored contains changes that an earlier restore had rolled back. In this case, only
+  // this backup and the backups from before the first restore are known to be ancestors of the restored data.
+  // Treat all others as rolled back.
   if (isReplaced(before, atMs)) {
     return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
   }

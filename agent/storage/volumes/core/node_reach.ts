@@ -11,8 +11,9 @@ export type NodeReach = (nodeId: string) => "well" | "ailing" | "away";
 type SeenNode = Parameters<typeof conditionsOf>[0] & { id: string; life: string; isSelf?: boolean };
 
 /**
- * Returns a function that classifies each of these nodes as `well`, `ailing` or `away`. If this node's own
- * disk or link is failing, its knowledge of the others may be outdated, so all live nodes count as `ailing`.
+ * Returns a function that classifies a node as `away` (not live), `ailing` (live, but its disk or network
+ * link is failing) or `well`. If this node is itself ailing, its knowledge of the others may be outdated, so
+ * all live nodes count as `ailing`.
  */
 export function reachOf(nodes: readonly SeenNode[]): NodeReach {
   const ails = (node: SeenNode) => missesRecords(conditionsOf(node));

@@ -70,7 +70,8 @@ async function findShares({ project: { application }, known, action, api, io, do
   if (names.length === 0) return stored;
   const inDocker = await dockerShares?.([...new Set(names)], io) ?? [];
   if (inDocker.length === 0) return stored;
-  // A volume of the cluster takes precedence, because it may have newer data than the share.
+  // List the cluster's volumes. If one has the same name as a network share that is defined in Docker, the
+  // cluster's volume is used, because it may have newer data than the share.
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   const contents = new Contents(application.name, application.contents);
   const added = inDocker.filter(({ name }) => !volumes.some((volume) => volume.name === name))

@@ -110,7 +110,10 @@ export function joins(user: SelectedProject, owner: SelectedProject): boolean {
   return networksOf(user, { isExternal: true }).some((name) => created.includes(name));
 }
 
-/** Returns the names of the external, or else the own, networks of the services that will run in Docker. */
+/**
+ * Returns the names of the networks that the services will use once they run in Docker: the external networks
+ * if `isExternal` is true, otherwise the project's own networks.
+ */
 function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: boolean }): string[] {
   const keys = compose?.started.flatMap((key) => Object.keys(compose.config.services[key].networks ?? {})) ??
     [];

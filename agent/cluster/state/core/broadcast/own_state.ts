@@ -419,8 +419,8 @@ export class OwnState {
    * the workloads whose published proofs are oldest.
    */
   #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
-    // Look up a workload's last usage report (proof) in the state as it was before publishing. The published
-    // state omits the proof if the workload's entry is too large.
+    // Finds the usage report (proof) that was last published for a workload. Read it from the input that was
+    // given for publishing, because the published form omits the proof if the workload's entry is too large.
     const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.given.proof;
     const atMs = (each: WorkloadState) => Number(published(each)?.proofTimestamp ?? 0n);
     const outdated = workloads.filter((each) => !sameProof(published(each), each.proof));
