@@ -249,7 +249,7 @@ export function isClusterGrant(what: string): boolean {
   return what === DOCKER_SOCKET || (what.startsWith(SHARE) && what !== SHARE);
 }
 
-/** Returns the entry that allows a device. */
+/** Returns the allowlist entry that permits access to a device. */
 export function deviceEntry(name: string): string {
   return `${DEVICE}${name}`;
 }

@@ -29,9 +29,11 @@ const FILES = 512;
  */
 const FILE_BYTES = 64 << 10;
 /**
- * For each reason to free disk space: how many ballast files (placeholders that occupy space) are deleted at
- * a time, and how many must remain. Routine writes may use only half of the files. The program that filled
- * the disk may consume whatever is freed, and some files must be left for more important writes.
+ * Ballast files reserve disk space, and are deleted to free it when the disk is full. For each purpose,
+ * `files` is how many are deleted at a time, and `kept` is how many must remain.
+ *
+ * Routine writes may use only half of the files. The program that filled the disk may consume whatever is
+ * freed, and some files must be left for more important writes.
  */
 const PURPOSES = {
   start: { files: 128, kept: 0 },

@@ -283,11 +283,11 @@ export class AdmissionLedger {
 }
 
 /**
- * Whether two workloads may use a volume, or a writable host directory, at the same time. Replicas of one
- * service may, and so may services that their application's Compose file gives the same data.
+ * Whether two workloads may use the same volume or writable host directory at the same time. This is allowed
+ * for replicas of one service, and for services that share the data in their application's Compose file.
  *
- * A replica and the new replica that replaces it never may. That holds even if the service was renamed, and
- * two nodes start the replicas at once.
+ * It is never allowed for a replica and its replacement, even if the service was renamed and two nodes start
+ * both replicas at once.
  */
 export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
   if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;

@@ -552,8 +552,8 @@ export class WorkloadManager implements AsyncDisposable {
 }
 
 /**
- * Resolves an id or name to the workload's id, for access to its log. Also finds recently removed workloads. Throws like
- * {@linkcode WorkloadManager.get}.
+ * Resolves an id or name to the workload's id, in order to read the workload's log. Also finds a recently
+ * removed workload whose log still exists. If there is no such workload, throws `not-found`.
  */
 export async function logOwner(
   idOrName: string,

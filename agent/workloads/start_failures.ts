@@ -44,9 +44,9 @@ export class StartFailures {
     if (request.job !== undefined || !isOfNode(error)) return;
     if (this.list().length >= MAX_WORKLOADS && !this.has(id)) return;
     const known = this.#failures.get(id);
-    // If the earlier failure happened during a failover, keep its spawn request. The new request may come
-    // from a placement query, which omits commands and secrets, so it could not be used to start the workload
-    // on another node.
+    // If this workload's previous start failed during a failover, keep the spawn request from that attempt.
+    // The new request may come from a placement query, which omits commands and secrets, and so cannot be
+    // used to start the workload on another node.
     const start = known?.takeover && !takeover
       ? known
       : { request: { ...request, workloadId: id }, takeover };

@@ -166,7 +166,8 @@ async function askHelper(
       signal: ending,
     }).spawn();
     const writer = child.stdin.getWriter();
-    // A helper may exit without reading its input; its output is valid nevertheless.
+    // Ignore write errors. A credential helper may exit without reading its input, and its output is still
+    // valid.
     await writer.write(new TextEncoder().encode(server)).then(() => writer.close()).catch(() => undefined);
     // A killed helper's child processes may keep its output open, so reading is aborted too.
     const output = child.stdout.pipeThrough(new TransformStream(), { signal: ending });

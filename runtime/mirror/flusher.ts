@@ -50,8 +50,9 @@ export class Flusher {
   }
 
   /**
-   * Starts the flusher for the file system at `root`, unless it is already running. `files` is a directory in
-   * that file system. Never waits for the volume. Throws `failed`.
+   * Starts the flusher, the process that flushes a mirrored volume's writes, unless it is already running.
+   * The volume's file system is mounted at `root`, and `files` is a directory in it. Does not block if the
+   * volume is stalled. Throws `failed`.
    */
   async start({ root, files }: { root: string; files: string }): Promise<void> {
     if (await this.#daemon.process() !== undefined) return;

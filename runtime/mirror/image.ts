@@ -168,8 +168,9 @@ export class Image {
   }
 
   /**
-   * Appends a trailer, the area for the data's version stamp, to an unmounted image that has none. Does
-   * nothing if a damaged superblock claims more space than the image has.
+   * Appends a trailer to an unmounted disk image that has none. The trailer stores a stamp that identifies
+   * the version of the image's data. Does nothing if a damaged superblock claims more space than the image
+   * has.
    */
   async addTrailer(mount: MountIdentity): Promise<void> {
     const { sizeBytes, hasTrailer } = await this.layout();

@@ -43,8 +43,9 @@ export class Stamper {
   readonly #image: Image;
   readonly #front: FrontEnd;
   /**
-   * Serializes the writes of version stamps. Each stamp reaches all in-sync copies before the next one is
-   * written, so the copies' counters differ by at most one.
+   * Serializes the writes of version stamps, the counters that identify the version of each volume copy's
+   * data. Each stamp reaches all in-sync copies before the next one is written, so the copies' counters
+   * differ by at most one.
    */
   readonly #turn = new Semaphore(1);
   /**

@@ -725,9 +725,9 @@ function dnat({ targets, protocol, hostPort, containerPort, count }: ForwardedPo
 const FLOW = /dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+) .*?mark=(\d+)/g;
 
 /**
- * Returns filters for `conntrack -D` that match the UDP flows which do not lead to a current target of their
- * port. For a port range, the filters do not name individual ports, because each filter costs a process.
- * `own` are the node's addresses.
+ * Returns filters for `conntrack -D` that match stale UDP flows: flows to a published port that do not lead
+ * to a container which currently serves that port. A port range gets no filter per port, because each filter
+ * needs a separate `conntrack` process. `own` are the node's addresses.
  */
 function staleFlows(
   listing: string,

@@ -236,7 +236,8 @@ export class Refusals {
     const due: NewEntry[] = [];
     for (const [who, periods] of this.#clients) {
       for (const [key, { entry, sinceMs, count }] of periods) {
-        // If the clock was set back, the age of the period is unknown, so the period is treated as elapsed.
+        // Refused calls are counted for a fixed period, and then logged as one entry. If the clock was set
+        // back to before the period's start, treat the period as over.
         const isRunning = nowMs >= sinceMs && nowMs - sinceMs < REFUSAL_PERIOD_MS;
         if (isRunning && !isFinal) continue;
         if (count === 0) periods.delete(key);

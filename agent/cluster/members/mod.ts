@@ -86,7 +86,10 @@ export interface MemberGossip {
   keepJoining(addresses: readonly string[]): void;
 }
 
-/** Takes a distributed lock; see `Locks.take`. */
+/**
+ * Tries to take the cluster-wide lock `key` for `holder`. The result is `held` if someone else has the lock.
+ * See `Locks.take`.
+ */
 type TakeLock = (
   key: string,
   holder: string,

@@ -158,8 +158,8 @@ export class Ingress implements Feature {
   }
 
   /**
-   * Waits until more eligible nodes have taken over this node's ingress roles, for at most {@linkcode
-   * HAND_OVER_MS}. Never throws.
+   * Waits until better suited nodes have taken over the ingress (the floating address or the entry command)
+   * from this node, for at most {@linkcode HAND_OVER_MS}. Never throws.
    */
   async handOver(): Promise<void> {
     if (this.#phase === "starting") return;

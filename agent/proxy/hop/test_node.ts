@@ -84,7 +84,10 @@ export class TestNode implements AsyncDisposable {
     return new TestNode(proxy, identity, port, stale);
   }
 
-  /** Replaces the gossip keys, as in a cluster without enrolment. */
+  /**
+   * Replaces the gossip keys with which this test node authenticates other nodes' proxies, as is done in a
+   * cluster whose nodes are not enrolled individually.
+   */
   async setKeys(keys: string[]): Promise<void> {
     await this.proxy.setHop({ ...this.identity, keys });
   }

@@ -13,7 +13,10 @@ export interface PoolUser {
 
 /** Something that occupies a pool slot, such as a connection. */
 export interface Occupant {
-  /** Whether the occupant can be evicted without interrupting any work. Absent means false. */
+  /**
+   * Whether the connection or other occupant of the pool slot can be evicted without interrupting any work.
+   * If absent, it counts as busy.
+   */
   readonly isIdle?: boolean;
   /**
    * Closes the connection or other occupant because the pool has evicted it. Its slot in the pool has already

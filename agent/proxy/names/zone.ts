@@ -156,8 +156,8 @@ export class Zone {
 }
 
 /**
- * Chooses the member that a host name resolves to. `hosts` are the members with this name, oldest first. The
- * caller's own application takes precedence.
+ * Chooses the workload that a host name resolves to. `hosts` are the workloads in the network that have this
+ * name, oldest first. Workloads of the caller's own application take precedence.
  */
 function chooseHost(hosts: readonly NetworkMember[], caller: NetworkMember): NetworkMember {
   if (hosts.includes(caller)) return caller;

@@ -340,8 +340,8 @@ export class Exchange {
   async #prepareRetry(connection: UpstreamConnection | undefined, caught: unknown): Promise<void> {
     const { context: { routes }, isSafe } = this.options;
     const [failure, error] = this.#endAttempt(connection, caught);
-    // The request counts as `unsent`, but a pending write may still deliver it. Wait for that write before
-    // deciding whether a retry is safe.
+    // The request is still marked as `unsent`, but a pending write may yet deliver it to the server. Wait for
+    // that write before deciding whether a retry is safe.
     if (failure === "stale-connection" && !isSafe && this.#delivery === "unsent") await this.sending;
     switch (afterFailure(failure, { delivery: this.#delivery, isSafe })) {
       case "reconnect":

@@ -111,8 +111,9 @@ export class Round {
   #timesAgain = 0;
   #timesCrowded = 0;
   /**
-   * Id of a node on which to retry starting the workload. The node had no capacity left, because workloads
-   * that were submitted later than this one reached it first.
+   * Id of a node on which to retry starting the workload. The node rejected the start because it had more
+   * workloads than this placement assumed. The additional workloads came from placements that began later,
+   * but reached the node first.
    */
   #overtakenOn: string | undefined;
 

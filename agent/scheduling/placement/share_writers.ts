@@ -92,7 +92,8 @@ export class ClusterShareWriters implements ShareWriters {
   requireAlone(workload: Workload, { needsAllReports }: { needsAllReports: boolean }): void {
     const { request: { replica }, generation } = workload.record;
     for (const { name, isLive, workloads } of memberReports(this.#options)) {
-      // A move has stopped this instance. Its node calls this method too before it restarts the instance.
+      // Whether `other` is an older instance of this workload that was stopped for a move. Such an instance
+      // cannot write unnoticed, because its node runs this same check before restarting it.
       const isStoppedForMove = (other: WorkloadState) =>
         isLive && other.id === workload.id && other.generation < generation &&
         ["backing-off", "stopping"].includes(other.status);

@@ -141,8 +141,9 @@ export class FutureTimes {
     );
     if (!backups.every((backup) => isManaged(backup, run))) return POSTPONED;
     const history = open.flatMap(({ volume }) => this.#historyOf(volume.id)).filter(isAhead);
-    // Do not correct the times in a volume's restore history while a node is down. If that node died during a
-    // restore, it looks up these times after its restart to find out whether the restore was committed.
+    // A volume's history of restores contains timestamps that lie in the future. Do not correct them while a
+    // node is down. If that node died during a restore, it needs the original timestamps after its restart to
+    // find out whether the restore was committed.
     const isAnyAway = core.nodes().some(({ life }) => life === "stale" || life === "failed");
     if (history.length > 0 && isAnyAway) return POSTPONED;
     return { times: [...new Set([...backups.map(({ atMs }) => Number(atMs)), ...history])], clockMs };

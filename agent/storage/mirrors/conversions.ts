@@ -232,8 +232,9 @@ export class Conversions {
         // workloads are stopped, is fast.
         await this.#fillImage(copy.prepare);
         await primaryCopy.mount([]);
-        // Before stopping the workloads, make an empty change to the volume's replicated state, to verify
-        // that a majority is reachable. Without one, the workloads could not start again.
+        // Before stopping the workloads, verify that a majority of the volume's voters is reachable, by
+        // making an empty change to the volume's replicated state. Without a majority, the workloads could
+        // not start again.
         await mount.change(amend(primary, {}));
       }
       using _sealed = await directories.managedDirectories?.seal([name]);

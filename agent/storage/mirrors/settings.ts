@@ -121,8 +121,8 @@ export class SettingsManager {
   }
 
   /**
-   * Throws `precondition` unless enough other nodes have space for the copies. Implements
-   * `MirroredVolumes.checkRoom`.
+   * Throws `precondition` unless enough other nodes have space to mirror new volumes with `neededBytes` of
+   * data. Implements `MirroredVolumes.checkRoom`.
    */
   async checkRoom({ copies, neededBytes }: { copies: number; neededBytes: number }): Promise<void> {
     const count = Math.min(copies, MAX_COPIES) - 1;

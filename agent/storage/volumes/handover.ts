@@ -178,9 +178,9 @@ export class Handover implements VolumeHandover {
         );
         if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
       }
-      // Keep the received copies of the volumes even if another node has won a concurrent change of their
-      // ownership. The copies then count as outdated. They are kept as separate volumes instead of being
-      // deleted, because they may have the newest data.
+      // Keep the volume copies that this node has received, even if another node has concurrently become the
+      // volumes' owner. In that case the copies are kept as separate volumes, because they may have the
+      // newest data.
       for (const { name } of received) await taken.accept(name, from);
       for (const name of names) copies.settleSoon(name);
       const volumes = await Promise.all(names.map((name) => store.get(name)));

@@ -35,7 +35,10 @@ export interface VmMachine extends Pick<AgentSettings, "dataDir" | "vmKernel"> {
   kvmProblem: typeof kvmProblem;
 }
 
-/** Returns the machine at `root`, as its agent will see it. */
+/**
+ * Returns what is needed to check and set up microVM support on the machine whose root directory is `root`.
+ * Uses the same program directories and settings as that machine's agent will.
+ */
 export function vmMachine(root: string, { dataDir, vmKernel }: AgentSettings): VmMachine {
   const searchPath = PROGRAM_DIRS.map((dir) => root + dir);
   const settings = { ...DEFAULT_VM_SETTINGS, kernel: vmKernel };

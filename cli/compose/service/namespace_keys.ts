@@ -201,8 +201,8 @@ function networkModeOf(
 }
 
 /**
- * Returns the reader for a namespace key such as `pid`. The value `host` shares the node's namespace, and the
- * values in `own` select a private one.
+ * Returns the parser for a Compose key that selects a Linux namespace, such as `pid`. The value `host` shares
+ * the node's namespace. `own` lists the values that give the container a private namespace.
  */
 function namespaceReader(name: string, own: readonly string[]): KeyReaders[string] {
   return (value, { template }) => {

@@ -21,7 +21,10 @@ import {
   type Value,
 } from "../value.ts";
 
-/** Reason for refusing the keys that describe a service's network interface. */
+/**
+ * Error text for Compose keys that configure a service's network interface, such as `mac_address`. These keys
+ * are not supported.
+ */
 export const NO_CHOICE_OF_INTERFACE =
   "a service cannot choose this; remove the key, or give it the node's interfaces with network_mode: host";
 const INTERFACE_KEYS = ["mac_address", "interface_name", "link_local_ips"];

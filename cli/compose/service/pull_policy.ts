@@ -8,7 +8,8 @@ const UNITS_SECONDS: Readonly<Record<string, number>> = { s: 1, m: 60, h: 3_600,
 export const PULL_KEYS: KeyReaders = {
   pull_policy(value, { service, section }) {
     const text = textOf(value);
-    // The policy "build" is handled elsewhere; see `ImageBuild.isAlwaysBuilt`.
+    // These pull policies need no setting here. The policy "build" affects only when the image is built; see
+    // `ImageBuild.isAlwaysBuilt`.
     if (["missing", "if_not_present", "build"].includes(text)) return;
     if (text === "always" || text === "never") {
       service.pullPolicy = text;

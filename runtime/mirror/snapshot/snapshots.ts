@@ -30,7 +30,10 @@ export class Snapshots {
     return this.#inUse.signal;
   }
 
-  /** Implements `Primary.prepareSnapshot`. */
+  /**
+   * Prepares a snapshot of the volume, without taking it yet. Throws `exhausted` if the volume has too many
+   * snapshots. Implements `Primary.prepareSnapshot`.
+   */
   async prepare(signal: AbortSignal): Promise<Snapshot> {
     await untilAborted(this.#removeLeftovers(), signal);
     const [ban] = this.#bans;

@@ -318,8 +318,8 @@ export class AddressCore {
       effects.push({ kind: "assign", lifetimeS });
       if (hasSmallFrames) effects.push({ kind: "ask" });
     }
-    // Announces the address again when the set of other nodes that claim to own it changes, because such a
-    // node may have drawn clients to itself.
+    // Announce the floating address again whenever the set of other nodes that claim it changes. Such a node
+    // may have announced the address itself, which sends clients to the wrong machine.
     const rivals = others.filter(({ isLive, term }) => isLive && term !== undefined).map(({ id }) => id)
       .join();
     if (rivals !== this.#rivals) this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
@@ -382,7 +382,7 @@ function probesUntilUnused({ hasSmallFrames, selfId, others }: ElectionInputs): 
 }
 
 /**
- * Returns the packets with which to ask again who has the floating address. If the previous probe went
+ * Returns the probes that ask the LAN which machine has the floating address. If the previous probe went
  * unanswered, the next one is broadcast, and also sent several times to the machine that responded last.
  */
 function probesOf({ unanswered, mac }: Watch): AddressEffect[] {

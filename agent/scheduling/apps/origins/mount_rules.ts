@@ -137,8 +137,8 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
 }
 
 /**
- * Returns whether a deployment would delete this volume after an earlier deployment failed to finish copying
- * data into it. The deployment then either copies the data again, or starts without the data.
+ * For a volume that an earlier deployment left incompletely copied, returns whether the new deployment would
+ * delete it. The new deployment then either copies the data again, or starts without the data.
  */
 export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMove }: MountSources): boolean {
   return copies.some((each) => each.volume === volume) ||

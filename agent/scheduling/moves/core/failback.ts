@@ -44,8 +44,9 @@ export interface GroupObservation {
    */
   isInSync: boolean;
   /**
-   * Whether the group of services has nothing to move back to its home node, the node on which it normally
-   * runs. That is so if it has no managed directory, and no replica that may be restarted on another node.
+   * Whether a failback of this group of services would move nothing to the home node, where the group
+   * normally runs. True if the group has no managed directory, and none of its replicas may be restarted on
+   * another node.
    */
   isIdle: boolean;
 }

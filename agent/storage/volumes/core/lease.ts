@@ -63,8 +63,8 @@ export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" 
 /** The latest renewals of one volume's lease. Times are in milliseconds on the primary's clock. */
 export interface Renewals {
   /**
-   * End time of the volume's lease, as of the last renewal that a majority confirmed. See {@linkcode
-   * leaseEndMs}.
+   * When the volume's lease expires, according to the last renewal that a majority of the volume's voters
+   * confirmed. See {@linkcode leaseEndMs}.
    */
   majorityEndMs: number;
   /**

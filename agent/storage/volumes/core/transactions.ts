@@ -110,9 +110,10 @@ function* lockAll(
 }
 
 /**
- * Takes a volume's replicated state (register) that a transaction has locked. Returns the state after that
- * transaction, if one of the `known` states of other volumes proves that it has committed. Used when most
- * voters are lost, so that the transaction's decision cannot be read directly.
+ * Recovers the outcome of a transaction across several volumes when most voters are lost, so that its
+ * decision cannot be read directly. The first argument is the replicated state of a volume that the
+ * transaction has locked. If one of the `known` states of other volumes proves that the transaction has
+ * committed, returns the volume's state after the transaction.
  */
 export function decidedValue({ joint }: Register, known: readonly Register[]): Register | undefined {
   if (joint === undefined) return undefined;

@@ -91,7 +91,10 @@ export class NotePrinter {
     }
   }
 
-  /** Returns the lines to print without `--verbose`, the warnings last, and counts the other notes. */
+  /**
+   * Selects the deployment's notes (hints and warnings for the user) to print without `--verbose`, and puts
+   * the warnings last. The omitted notes are only counted.
+   */
   #select(notes: readonly Note[]): Note[] {
     const due = notes.filter((note) => note.kind === "problem" || !this.#before.includes(digestOf(note)));
     this.#omitted.answered +=

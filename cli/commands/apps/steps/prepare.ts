@@ -25,11 +25,17 @@ type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
  * volumes.
  */
 interface CopyHooks {
-  /** Runs once the volumes are locked, before anything else is changed. */
+  /**
+   * Runs once the volumes that will receive the copied data are locked, before the deployment changes
+   * anything else.
+   */
   afterLocking(): Promise<void>;
   /** Runs before the data is first copied into the volumes, while it is still in use. */
   beforeCopying(interrupt: Interrupt): Promise<void>;
-  /** Must stop whatever writes to the data outside the cluster. The downtime starts here. */
+  /**
+   * Runs before the last changes are copied into the volumes. Must stop everything outside the cluster that
+   * writes to the source data. The downtime starts here.
+   */
   beforeFinalPass(interrupt: Interrupt): Promise<void>;
 }
 

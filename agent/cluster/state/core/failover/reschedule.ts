@@ -97,7 +97,7 @@ interface Case {
    */
   position: number;
   /**
-   * Number of the workload's direct and indirect dependencies; see {@linkcode
+   * Number of workloads that this workload depends on, directly or indirectly; see {@linkcode
    * RescheduleView.dependencyCount}.
    */
   dependencies: number;

@@ -101,7 +101,10 @@ export class FailureDetector {
   readonly #stale = new Map<NodeView, number>();
   /** End times of the recent machine probes, used to limit how many run concurrently. */
   #probeEnds: number[] = [];
-  /** The times at which the last {@linkcode MANY_DEATHS} machines were found not to respond. */
+  /**
+   * The times of the last {@linkcode MANY_DEATHS} occasions on which another node's machine was found
+   * unresponsive, in milliseconds.
+   */
   #deathsMs: number[] = [];
   #doubtsLeft = MAX_DOUBTS;
   #mustChoose = false;

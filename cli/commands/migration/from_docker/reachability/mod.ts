@@ -59,8 +59,8 @@ interface Migration extends Deployment {
 }
 
 /**
- * Returns the part of the confirmation prompt, and of the `--json` result, about the connections that a
- * migration changes.
+ * Finds the network connections that would work differently after a migration from Docker. Returns them as a
+ * paragraph for the confirmation prompt, and as an object for the `--json` result.
  */
 export async function planReachability(
   plans: readonly MigrationContext[],
