@@ -112,7 +112,8 @@ function truncatedText(text: string): string {
   for (;;) {
     const excess = Buffer.byteLength(JSON.stringify(kept)) - '""'.length - MAX_AUDIT_TEXT;
     if (excess <= 0) return kept;
-    // A character takes up to six bytes in JSON, so removing a sixth of the excess never removes too much.
+    // Cut off one character for every six bytes over the limit. A character takes at most six bytes in JSON,
+    // so this never cuts off too much.
     kept = kept.slice(0, -Math.ceil(excess / 6));
   }
 }

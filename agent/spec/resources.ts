@@ -78,7 +78,10 @@ export function memorySpecOf(request: MemoryRequest): MemorySpec {
   return { memoryBytes, reservedBytes: reservedBytes(request), runtime: request.runtime };
 }
 
-/** Like {@linkcode allocatedBytes}, for a request and in MiB. */
+/**
+ * Returns how much of a node's memory is allocated to the workload of a spawn request, in MiB. See {@linkcode
+ * allocatedBytes}.
+ */
 export function allocatedMib(request: MemoryRequest): number {
   return allocatedBytes(memorySpecOf(request)) /
     MEBIBYTE;

@@ -384,8 +384,8 @@ function containerSpec(
 ): ContainerSpec {
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
-    // Parse the container options from the request again. Spreading `spec` instead would bring along
-    // unrelated fields, which the container engine would store.
+    // Take only the container options from the request. The parsed `spec` has them too, but copying it would
+    // add unrelated fields, which the container engine would then store.
     ...parseContainerOptions(record.request),
     id,
     name: listedName(spec) ?? id,

@@ -291,7 +291,7 @@ function localPin(dataDir: string, io: Io): string | undefined {
     const certificate = io.readTextFile(`${dataDir}/${API_CERT_FILE}`);
     return pinOf(new X509Certificate(certificate).publicKey);
   } catch {
-    return undefined; // There is no pin: the API has no self-signed certificate, or only root can read the directory.
+    return undefined; // No public key can be pinned, because the local API has no self-signed certificate, or this user cannot read the data directory.
   }
 }
 

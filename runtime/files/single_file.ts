@@ -49,7 +49,10 @@ export function checkFilePath(path: string): void {
   throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": ${reason}`);
 }
 
-/** Implements `FileAccess.get`. Error messages contain only the reason, without the path. */
+/**
+ * Reads one file from a container, following symbolic links. Implements `FileAccess.get`. Error messages
+ * contain only the reason, without the path.
+ */
 export async function* getFile(
   root: ContainerRoot,
   { path, signal }: { path: string; signal?: AbortSignal },

@@ -34,7 +34,10 @@ export function ingestKey(digest: string): string {
 export interface IngestOptions {
   client: ContainerdClient;
   leaseId: string;
-  /** Key of the ingest. containerd permits only one writer per key at a time. */
+  /**
+   * Key that identifies this upload of a blob (an "ingest") in containerd. containerd permits only one writer
+   * per key at a time.
+   */
   ref: string;
   /** Expected size of the blob, in bytes. */
   size: number;

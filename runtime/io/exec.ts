@@ -38,8 +38,9 @@ const SHELL_FILE = "shell";
 /** Runs exec processes inside a virtual machine, where containerd cannot start them directly. */
 export interface ExecRelay {
   /**
-   * Returns the spec of a relay process that containerd starts instead of `process`. The relay forwards the
-   * streams, signals and exit code of the real process.
+   * Prepares to run `process` inside the virtual machine. Returns the spec of a relay process for containerd
+   * to start on the host. The relay forwards the streams, signals and exit code between containerd and
+   * `process`.
    */
   prepare(
     execId: string,

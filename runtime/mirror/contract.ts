@@ -362,8 +362,8 @@ export interface Snapshot extends AsyncDisposable {
    */
   readonly broken: AbortSignal;
   /**
-   * Throws the reason of {@linkcode broken} unless all reads of the snapshot so far have returned correct
-   * data.
+   * Checks that all reads of the snapshot so far have returned correct data. Otherwise throws the error with
+   * which the signal {@linkcode broken} aborts.
    */
   verify(): Promise<void>;
 }

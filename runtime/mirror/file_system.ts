@@ -344,9 +344,9 @@ export class FileSystem {
     await using opened = await open(`/dev/${loop}`).catch(() => undefined); // the open fails if the loop device is being deleted
     if (await this.#isReleased(loop, { waitMs: 0, signal })) return;
     if (opened === undefined) throw new Error("the file system is still in use");
-    // Some program still uses the unmounted file system. Mount it again, because shutting it down requires an
-    // open directory on it. The new mount is left in place until the daemon behind the loop device has
-    // exited, because the last unmount would write to the device again.
+    // The file system was unmounted, but some program still has files open on it. Mount it again, because the
+    // ioctl that shuts it down needs an open directory on it. Keep this mount until the daemon behind the
+    // loop device has exited, because the last unmount would write to the device again.
     await Deno.mkdir(this.#root, { recursive: true });
     await run(["mount", "-t", "ext4", "-o", "nosuid,nodev,noinit_itable", "--", `/dev/${loop}`, this.#root], {
       signal,

@@ -64,8 +64,9 @@ export class SpaceGuard {
   }
 
   /**
-   * Returns whether the image has grown and the disk is too full. This check is needed because a short resync
-   * can finish before the watching process notices.
+   * Returns whether the mirror's disk image has grown and left too little free space on the disk. A
+   * background script watches for the same condition, but a short resync can finish before the script
+   * notices.
    */
   async isExceeded(): Promise<boolean> {
     if ((await Deno.stat(this.#image.path)).blocks! <= this.#firstSectors) return false;

@@ -123,7 +123,10 @@ interface PortForwardingOptions {
   fragmenting: Pick<ManagedTable, "set" | "restore">;
   /** Returns the name of the host's end of each container's link, by the container's address. */
   interfaces: () => ReadonlyMap<string, string>;
-  /** `table` has the family `ip6`. `isOn` returns whether containers currently have IPv6. */
+  /**
+   * Dependencies for publishing ports over IPv6. `table` is an nft table of the family `ip6`. `isOn` returns
+   * whether containers currently have IPv6.
+   */
   ipv6: { table: Table; isOn: () => boolean; findListeners: FindListeners };
   run: RunCommand;
   writeSysctl: WriteSysctl;

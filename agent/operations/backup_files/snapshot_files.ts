@@ -73,7 +73,7 @@ export async function openArchive(
   };
 }
 
-/** What an archive must contain. */
+/** The files that a tar archive made from a backup is expected to contain. */
 interface Contents {
   top: SnapshotFile;
   /** Number of entries, including `top`. */

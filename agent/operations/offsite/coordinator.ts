@@ -359,8 +359,8 @@ export interface ClusterBackupOptions {
   /** Whether the target is known to be damaged, and must be repaired before the backup. */
   repairs: boolean;
   /**
-   * Runs the backups of applications that miss their deadline in the background, and keeps their streams to
-   * the nodes open.
+   * Lets the backup of an application continue in the background if it misses its deadline, and keeps that
+   * backup's streams to the nodes open.
    */
   late: LateWork;
   /**

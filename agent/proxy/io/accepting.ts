@@ -47,8 +47,9 @@ export class PooledConnection implements Occupant {
   constructor(private readonly counters: Pick<Counters, "evicted">) {}
 
   /**
-   * Whether the connection counts as idle for eviction. A connection that has not yet named a workload is
-   * idle, so that clients that send the request head slowly are evicted oldest first.
+   * Whether the connection is idle, so that a full connection pool may close it first. A connection also
+   * counts as idle until its request has been routed to a workload. This way, clients that send their headers
+   * slowly lose their connections, oldest first.
    */
   get isIdle(): boolean {
     return this.slot!.workload === "" || this.connection!.isIdle;

@@ -182,8 +182,9 @@ export class Preflight {
         ...each,
         nodeIds: each.nodeIds.filter((id) => freeCapacities.has(id)),
       }));
-      // Plan to stop old replicas for their capacity only after all nodes were asked. Until then, a node that
-      // was not asked yet may have capacity for all new replicas.
+      // List the old replicas that could be stopped to free capacity for the new ones, but only once all
+      // nodes have reported their free capacity. A node that was not asked yet may have enough for all new
+      // replicas.
       const predecessors = unasked.length > 0
         ? []
         : this.#predecessors(application, { ...turnover, usedMib });

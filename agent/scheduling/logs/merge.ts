@@ -5,7 +5,7 @@ const MAX_OPENED_AT_ONCE = 32;
 
 /** A sequence of items that are sorted by time. */
 export interface TimedSource<Item> {
-  /** The source has no items before this time, in milliseconds since the epoch. */
+  /** Lower bound for the times of all items in this source, in milliseconds since the epoch. */
   startMs: number;
   open(): AsyncGenerator<Item>;
 }

@@ -349,8 +349,8 @@ export class ClusterMoves {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
-      // Find which of the accompanying workloads currently run on the source node. Check again at each
-      // attempt, because their application's controller can start them there at any time.
+      // Find which of the workloads that move together with this one are currently on the source node. Check
+      // at each attempt, because their application's controller can start them on that node at any time.
       const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
         await this.#options.placer.putBack(request, {

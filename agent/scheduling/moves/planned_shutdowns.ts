@@ -10,8 +10,8 @@ interface Stored {
   /** Times of the recent shutdowns, in milliseconds since the epoch. */
   timesMs: number[];
   /**
-   * Keys of the service groups that moved away because of the last shutdown. Emptied once the next agent has
-   * read them.
+   * Keys of the groups of services that moved to other nodes because this machine was last shut down. The
+   * list is emptied once the agent has read it after the next start.
    */
   groups: string[];
 }

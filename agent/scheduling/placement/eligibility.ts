@@ -43,7 +43,8 @@ export class Eligibility implements GroupEligibility {
    */
   ofEach(requests: readonly VmSpawnRequest[], { nodeId, signal }: Asked): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
-    // Do not count earlier instances of these workloads, which may still exist on that node.
+    // Tell the node to ignore any earlier instances of these workloads that it still has, when it checks
+    // whether the requests fit.
     const ids = requests.flatMap(({ workloadId }) => workloadId || []);
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => ({ ...withoutSecrets(withoutVolumes(request)), node: "" })),

@@ -214,8 +214,8 @@ export class CopyFiles {
   }
 
   /**
-   * Moves a copy's file back into a volume's directory and stops its daemons, reversing {@linkcode adopt}.
-   * Does nothing if the copy does not exist.
+   * Stops the daemons of a volume's copy, and moves the copy's disk image into the volume directory `dir`.
+   * This reverses {@linkcode adopt}. Does nothing if the copy does not exist.
    */
   moveTo(id: string, dir: string): Promise<void> {
     return this.lock.run(id, async () => {

@@ -25,7 +25,8 @@ const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]
 export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io): Promise<void> {
   const backup = subcommand.parent!;
   const [word, ...rest] = backup.args;
-  // Parse with the flags of `backup` for the command group `offsite`, which has no flags of its own.
+  // Choose the command whose flags are used to parse the remaining arguments. The subcommand `offsite` only
+  // groups other commands and has no flags, so use those of `backup` for it.
   const command = subcommand.commands.length === 0 ? subcommand : backup;
   const { operands, unknown } = command.parseOptions(rest);
   if (operands.length > 0 || unknown.length > 0) return;

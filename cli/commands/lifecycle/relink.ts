@@ -258,8 +258,8 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
     };
     consents.push(await reviewConsent(project, context));
   }
-  // Ask again if the node's allowlist does not permit the new link targets, even if the user has consented
-  // before. `up` does the same.
+  // If the node's allowlist does not permit the new targets of the symbolic links, ask the user for consent,
+  // even if they have consented before. `hypercore up` does the same.
   const paragraphs = [
     ...consents.map((consent) => consentParagraph(consent)),
     ...needsAllowance

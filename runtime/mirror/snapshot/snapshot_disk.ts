@@ -168,7 +168,10 @@ export class SnapshotDisk {
     return (await readIfThere(`${this.#cleanupProcess.dir}/ready`)).startsWith("full");
   }
 
-  /** Kills the daemon, which fails all reads of the snapshot, including pending ones. */
+  /**
+   * Kills the QEMU daemon that serves the snapshot. All reads of the snapshot then fail, including pending
+   * ones.
+   */
   interrupt(): Promise<void> {
     return this.#daemon.signal("SIGKILL");
   }

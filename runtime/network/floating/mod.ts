@@ -77,7 +77,8 @@ export class LanAddress implements FloatingAddress {
 
   async assign(lifetimeS: number): Promise<void> {
     if (this.#socket === undefined) throw new RuntimeError("failed", "its interface is gone");
-    // A host prefix and `preferred_lft 0` keep the machine's own connections from using the address.
+    // Keep the machine from using the floating IP address as the source of its own connections, by giving it
+    // a /32 or /128 prefix and `preferred_lft 0`.
     const lifetimes = ["valid_lft", String(lifetimeS), "preferred_lft", "0"];
     const flags = isIPv6(this.#address) ? ["nodad", "noprefixroute"] : [];
     await this.#ip("address", "replace", this.#cidr, "dev", this.#socket.link.name, ...lifetimes, ...flags);

@@ -5,7 +5,10 @@ import type { TLSSocket } from "node:tls";
 export interface ChannelBinding {
   /** Protocol chosen by ALPN. */
   protocol: string;
-  /** Exported keying material (RFC 5705) with the client's label. */
+  /**
+   * Secret bytes that both ends derive from the TLS session (RFC 5705), using the exporter label for the
+   * client side.
+   */
   clientExporter: Uint8Array;
   /** Exported keying material with the server's label. */
   serverExporter: Uint8Array;

@@ -32,8 +32,8 @@ export interface ClusterCoreOptions {
    */
   incarnation: bigint;
   /**
-   * Time before which this agent had not started any container, in milliseconds since the Unix epoch.
-   * Defaults to `incarnation`.
+   * This agent process started no container before this time, in milliseconds since the Unix epoch. Defaults
+   * to `incarnation`, the agent's start time.
    */
   startedMs?: number;
   random: Random;

@@ -113,8 +113,8 @@ function failureOf(
 ): Pick<Finding, "text" | "remedy"> | undefined {
   const dueOf = ({ workload }: ListedInstance) => Number(workload.sourceRequest!.job!.dueMs);
   const nameOf = ({ workload }: ListedInstance) => workload.sourceRequest!.name || workload.id;
-  // Ignore runs whose due time is later than the time up to which the schedule has been processed. They were
-  // started while a node's clock was ahead.
+  // Ignore scheduled runs that are due after `settledMs`, the time up to which the schedule has been
+  // processed. Such runs exist only if a node started them while its clock was ahead.
   const runs = instances.filter((run) => dueOf(run) <= last.settledMs).sort((a, b) => dueOf(a) - dueOf(b));
   const running = runs.find(({ isLive, workload }) => isLive && !hasEnded(workload));
   if (running !== undefined && last.settledMs - dueOf(running) >= MAX_OVERLAP_MS) {

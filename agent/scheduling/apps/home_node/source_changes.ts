@@ -26,9 +26,11 @@ export interface SourceChangesOptions {
 }
 
 /**
- * Implements `AppService.ChangeSources`, which updates the sources of mounts, for example after a symlink has
- * changed. A new revision would replace the containers, which `restart` promises to keep. So all stored
- * revisions are edited in place. As in Docker, a rollback therefore does not bring back a symlink's former
+ * Changes the host paths that an application's services mount, for example after a symlink has changed.
+ * Implements `AppService.ChangeSources`.
+ *
+ * All stored revisions are edited in place, because a new revision would replace the containers, and
+ * `restart` promises to keep them. As in Docker, a rollback therefore does not bring back a symlink's former
  * target.
  */
 export async function changeSources(

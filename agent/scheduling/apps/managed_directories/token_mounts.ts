@@ -91,8 +91,9 @@ export function checkSpawn(
 }
 
 /**
- * Throws `denied` if a client without the admin role controls a service whose host mounts count as a host
- * privilege. These are writable mounts, and a mount of `/` that root's deployment has granted.
+ * Throws `denied` if a client without the admin role tries to use a service whose bind mounts give it
+ * privileges on the host. That applies to writable bind mounts, and to a read-only mount of `/`, which
+ * exposes the cluster's keys.
  */
 export function checkMountRole(
   { mounts }: Pick<VmSpawnRequest, "mounts">,

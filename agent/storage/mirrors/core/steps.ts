@@ -54,8 +54,8 @@ export function setCopies(
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
-    // If no size is known, use a placeholder. The real size is set when the volume is converted to a disk
-    // image.
+    // Compute the size of the volume's disk image. If there is neither a configured size nor an image yet,
+    // use a placeholder. The real size is set when the volume is converted to a disk image.
     const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };

@@ -129,8 +129,9 @@ export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): Vol
 }
 
 /**
- * Completes a move. The old primary `from` must have durably marked its copy as released, and the new primary
- * must have all the data.
+ * Returns the update of a volume's replicated state that completes a move, by making `to` the primary. Before
+ * that, the old primary `from` must have durably marked its copy as released, and `to` must have all the
+ * data.
  */
 export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Holding }): Update {
   return (current) =>

@@ -77,8 +77,9 @@ export interface Register {
   replacedAfterMs: number;
   replacedUntilMs: number;
   /**
-   * Exceptions within the time range (`replacedAfterMs`, `replacedUntilMs`] that restores have rolled back:
-   * the periods whose backups still belong to the history of the current data. Oldest first.
+   * Periods whose backups are still valid ancestors of the volume's current data, oldest first. They lie
+   * between `replacedAfterMs` and `replacedUntilMs`, the range in which restores have otherwise discarded the
+   * data.
    */
   keptSpans: Span[];
   /**

@@ -173,7 +173,10 @@ export class Copier implements Disposable {
     );
   }
 
-  /** Returns a path at which the source files appear with the owners that their containers see. */
+  /**
+   * Returns the path from which to read the files to copy. If their containers use a user namespace, this is
+   * a new ID-mapped mount that shows the owners as the containers see them.
+   */
   async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
     if (idMaps === undefined) return path;
     using source = openPath({ realPath: path });

@@ -61,8 +61,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
   );
   if (isDeployed && added.length === 0) return;
-  // After an interrupted migration from Docker, no prompt is needed, because the agent rejects the deployment
-  // anyway.
+  // Do not ask the user about data in Docker if a migration from Docker was interrupted. The agent rejects
+  // the deployment in that case anyway.
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;

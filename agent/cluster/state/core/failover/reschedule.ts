@@ -134,8 +134,7 @@ export class Rescheduler {
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   #underWay = 0;
   /**
-   * When another node last made progress in rescheduling a workload that this node would reschedule if that
-   * node did not.
+   * When another node last made progress in rescheduling a lost workload for which this node is a fallback.
    */
   #progressMs = -Infinity;
 

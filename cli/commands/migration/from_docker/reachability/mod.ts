@@ -50,7 +50,10 @@ import {
 const FIRST_WORKLOAD = 2;
 const NO_FIREWALL: Firewall = { chains: [], nftablesConf: "" };
 
-/** The migrating command, and the state that it found in Docker. */
+/**
+ * Context of a command that migrates projects from Docker, including the state that the command found in
+ * Docker.
+ */
 interface Migration extends Deployment {
   /** All Docker projects that the migration stops. */
   all: readonly DockerProject[];
