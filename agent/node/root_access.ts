@@ -252,7 +252,10 @@ export class RootAccess {
     return await PlainCopy.open(destination, this.#managedDirectories);
   }
 
-  /** See {@linkcode findOldDirectories}. */
+  /**
+   * Returns the application's old directories on this machine, which its managed directories have replaced.
+   * See {@linkcode findOldDirectories}.
+   */
   oldDirectories(convertedPaths: readonly string[]): Promise<string[]> {
     return findOldDirectories(this.application, { store: this.#managedDirectories, convertedPaths });
   }

@@ -103,7 +103,10 @@ export interface Route extends Destination {
  * replicas. The `id` of a service is not a host name. Each replica also has a separate route.
  */
 export interface Service extends Destination {
-  /** Whether other workloads and services with the same name, domain or port take precedence over the service. */
+  /**
+   * Whether this service has low priority in conflicts: another workload or service with the same name,
+   * domain or port gets the requests.
+   */
   isStandby?: boolean;
   /** Whether to use sticky sessions: a cookie binds each client to one replica. */
   isSticky?: boolean;

@@ -23,7 +23,10 @@ export interface AccessRule {
 export interface Recorded {
   /** Request fields to log, which identify the object of the call. They must never contain secrets. */
   fields: readonly string[];
-  /** Records the call at its first response instead of at its end. Set for long-running calls, such as sessions. */
+  /**
+   * Set for long-running calls, such as exec sessions. Such a call is written to the audit log when it sends
+   * its first response, without waiting for it to end.
+   */
   isSession?: true;
   /**
    * Set for a unary call that lasts for as long as the client wants. Like a stream, it gets an audit entry

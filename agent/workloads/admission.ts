@@ -136,8 +136,9 @@ export class AdmissionLedger {
   }
 
   /**
-   * Like {@linkcode refusal}, for changing the allocation of an admitted workload. The workload may keep the
-   * memory that it already has, even on a full node.
+   * Returns the error that prevents changing the resources of an admitted workload, or undefined if the new
+   * allocation fits. Unlike in {@linkcode refusal}, the workload may keep the memory that it already has,
+   * even on a full node.
    */
   changeRefusal(id: string, allocation: Allocation): RuntimeError | undefined {
     const without = new Set([id]);

@@ -153,8 +153,8 @@ export class DiskWatch implements AsyncDisposable {
 
   async #poll(): Promise<void> {
     const { engine, steadyMs } = this.#context.options;
-    // In this poll, handle only the measurements of workloads' disk usage that finished before the disks'
-    // free space is read below.
+    // Count the finished measurements of workloads' disk usage before reading the disks' free space.
+    // Measurements that finish later are left for the next poll.
     const resultCount = this.#results.length;
     const levels = await engine.diskLevels();
     const workloads = this.#activity();

@@ -1,6 +1,9 @@
 import { hashBytes } from "../codec/text.ts";
 
-/** Number of bytes hashed at the start of a long message. In a user event, they include the Lamport time. */
+/**
+ * Number of bytes at the start of a long gossip message that go into its hash. For a user event, these bytes
+ * include the Lamport time.
+ */
 const HEAD_BYTES = 32;
 /** Number of bytes hashed at the end of a long message. */
 const TAIL_BYTES = 16;

@@ -143,8 +143,8 @@ export class SnapshotLog {
     for (const [name, address] of this.#alive) text += `alive: ${name} ${address}\n`;
     text +=
       `clock: ${this.#clocks.member}\nevent-clock: ${this.#clocks.event}\nquery-clock: ${this.#clocks.query}\n`;
-    // Record a leave in addition to the members, rather than in their place, because a node with
-    // `rejoinAfterLeave` needs the members after its restart.
+    // If this node has left the cluster, record that, but keep the list of members. With `rejoinAfterLeave`,
+    // the node uses the list to rejoin after a restart.
     if (this.#hasLeft) text += "leave\n";
     this.#bytes = text.length;
     return text;

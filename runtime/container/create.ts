@@ -386,7 +386,8 @@ export class Creation {
 
   async #start(signal: AbortSignal): Promise<void> {
     const { id } = this.#spec;
-    // The process must not start before the network is isolated.
+    // Wait until the container's network is set up, because its process must not start before the network's
+    // isolation rules apply.
     await this.#attaching;
     const starting = startTask(this.#context, id, signal).then((pid) => this.#pid = pid);
     // Wait for a virtual machine to boot before connecting its I/O. While it boots, the container must not be

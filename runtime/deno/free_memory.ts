@@ -32,7 +32,7 @@ export function collectGarbage(): void {
   try {
     runInNewContext("gc")();
   } finally {
-    // Restore the flag, because V8 ignores a code cache that was created with different flags.
+    // Turn `--expose-gc` off again, because V8 ignores a code cache that was created with different flags.
     setFlagsFromString("--no-expose-gc");
   }
 }

@@ -79,8 +79,8 @@ export class LogFile {
     // Record the log's current length and modification time, so that the lines that were written while the
     // agent was not running get a timestamp.
     await this.mark();
-    // Completes a trim that was interrupted after the base offset was stored, but before the hole was
-    // punched.
+    // Free the disk space before the log's first valid byte (`#base`), in case the agent was interrupted
+    // while it trimmed the log.
     if (this.#base > 0) await this.#storage.punch(0, this.#base);
     this.#freed = this.#base;
   }

@@ -69,9 +69,9 @@ export async function* withOomKills(
         continue;
       }
       const kills = event.type === "exit" ? vms.oomKills(event.id) : 0;
-      // Report an out-of-memory kill if the main process was killed and its virtual machine has counted any
-      // such kill. Do not compare the count with the one in `known`, which may still be from the container's
-      // previous run.
+      // Report an out-of-memory kill if the main process was killed and its virtual machine has counted at
+      // least one such kill. The count is not compared with the earlier count in `known`, because that may
+      // date from the container's previous run.
       if (event.type === "exit" && event.exitCode === KILLED && kills > 0) {
         known.set(event.id, kills);
         events.push({ type: "oom", id: event.id, cause: "limit" });

@@ -70,12 +70,11 @@ export class Stamper {
   }
 
   /**
-   * Writes the first version stamps of a new mount and starts the mirrors' dirty bitmaps, before anything
-   * else is written.
+   * Starts the mirrors' dirty bitmaps and writes a new version stamp (a counter that shows how recent a copy
+   * is) to all copies. Call this after mounting the volume, before any other write.
    *
-   * The stamp's counter is increased twice, because the counters of in-sync copies can already differ by one.
-   * Only a lead of two proves that a copy has writes from this mount, which a copy from the previous mount
-   * lacks.
+   * The counter is increased twice, because in-sync copies can already differ by one. A lead of two therefore
+   * proves that a copy has writes which a copy from the previous mount lacks.
    */
   async begin(
     mount: MountIdentity | undefined,

@@ -30,8 +30,8 @@ export function locationsAt(path: string, table: readonly HostMount[]): FileLoca
  * is the process of the container's task. Returns none if the container is not running.
  */
 export async function locationsMountedBy(pid: number, points: readonly string[]): Promise<FileLocation[]> {
-  // Also check the sibling processes. In gVisor, the mounts belong to a file server, which is a sibling of
-  // the task.
+  // Also look at the mounts of the task's sibling processes. Under gVisor, the container's mounts belong to a
+  // file server process, which is such a sibling.
   for (const each of new Set([pid, ...await siblingsOf(pid)])) {
     const found = parseMountTable(await readProcess(`${each}/mountinfo`))
       .filter(({ path, options }) => options[0] === "rw" && points.some((point) => isWithin(path, point)));

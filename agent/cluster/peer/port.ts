@@ -43,7 +43,7 @@ export interface PeerPortOptions {
 
 /** Decides which nodes may make calls to this node. */
 export interface Admission {
-  /** Whether only enrolled nodes are members. */
+  /** Whether only nodes that were enrolled in the cluster count as members and may make calls. */
   readonly isEnforced: boolean;
   isMember(nodeId: string): boolean;
   /**

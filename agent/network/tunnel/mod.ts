@@ -161,8 +161,9 @@ export class NodeTunnel implements Feature {
   }
 
   /**
-   * Probes and returns up to {@linkcode MAX_CHECKED_PATHS} tunnel paths to live members. The nodes in `first`
-   * take precedence, then nodes with faulty paths, then the rest.
+   * Probes the network tunnel to up to {@linkcode MAX_CHECKED_PATHS} other nodes, and returns the state of
+   * the path to each. The nodes in `first` take precedence, then live nodes whose path is faulty, then other
+   * live nodes.
    */
   async check(first: readonly string[]): Promise<TunnelPath[]> {
     const live = [...this.#ends.keys()].filter((id) => this.#options.core.lifeOf(id) === "live");

@@ -48,7 +48,7 @@ export interface ClusterSnapshot {
   /** Time of the backup's newest data, in milliseconds since the Unix epoch. */
   atMs: number;
   isComplete: boolean;
-  /** Short ids of the snapshots that this backup reuses from earlier backups. */
+  /** Short ids of the restic snapshots that this offsite backup reuses from earlier backups. */
   uses: ReadonlySet<string>;
   /** Time of each volume's data, by volume id. */
   volumesAtMs: ReadonlyMap<string, number>;

@@ -221,8 +221,8 @@ export class ResponseHead extends Fields {
       this.hopStart = start;
       this.hopEnd = end;
     } else if (kind === Field.ContentLength && contentLength !== UNKNOWN) {
-      // Accept a repeated Content-Length with the same value. Some frameworks send it twice, because they
-      // copy the fields of another response.
+      // Accept a second Content-Length header if it has the same value. Some frameworks send the header
+      // twice, because they copy the headers of another response.
       this.contentLength = UNKNOWN;
       super.special(buffer, kind, start, end);
       if (this.contentLength !== contentLength) throw new HttpError(502, "two values of Content-Length");

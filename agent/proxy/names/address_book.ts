@@ -26,8 +26,8 @@ export interface Slot {
   owner: string;
   slot: number;
   /**
-   * Whether the address routes only to the replica in this slot. If false, another replica gets the
-   * connections while that replica is not ready.
+   * Whether the virtual address leads only to the replica with the number `slot`. If false, another replica
+   * of the service gets the connections while that replica is not ready.
    */
   isExclusive: boolean;
 }

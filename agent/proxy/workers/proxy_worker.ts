@@ -199,8 +199,8 @@ export class ProxyWorker {
       const { added, removed } = this.#upstreams.set(key, texts);
       hasOtherUpstreams ||= added.length + removed.length > 0;
     }
-    // Discard a workload's load-balancing counts only if it has no route left. Its route may just have moved
-    // to another route group.
+    // Discard a workload's load-balancing counters only if it has no route left. A route that was removed
+    // from one group of routes may have been added to another.
     for (const id of removedIds.filter((id) => !this.#routed.has(id))) this.#balancer.forget(id);
     if (removedIds.length > 0) context.counters.workloads.retain(this.#routed);
     const local = [...changes.values()].flatMap(({ routes }) => routes).filter(({ upstream }) =>

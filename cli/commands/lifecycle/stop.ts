@@ -140,8 +140,9 @@ export async function findRemovable(
 }
 
 /**
- * Removes applications, services and workloads. A service loses its replicas until the next deployment.
- * Unless volumes are deleted, anonymous volumes inside bind mounts are renewed. Returns the exit code.
+ * Removes applications, services and workloads, and returns the exit code. A removed service has no replicas
+ * until the next deployment. Unless the command deletes volumes, anonymous volumes that are mounted inside
+ * bind mounts are replaced by empty ones.
  */
 export async function removeTargets(
   targets: Targets,

@@ -66,8 +66,8 @@ export class Snapshots {
   }
 
   /**
-   * Ends all snapshots without waiting for their removal, and refuses new snapshots until the result is
-   * disposed.
+   * Cancels all snapshots of the volume, without waiting for their removal. New snapshots are refused until
+   * the returned object is disposed.
    */
   ban(reason: string): Disposable {
     const ban = { reason };

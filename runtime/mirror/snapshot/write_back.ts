@@ -87,7 +87,7 @@ export class WriteBack {
     return this.#flushedAtMs;
   }
 
-  /** Flushes once, and returns the duration in milliseconds. */
+  /** Flushes the volume's cached writes once, and returns how long that took, in milliseconds. */
   async #round(signal: AbortSignal): Promise<number> {
     const atMs = Date.now();
     const beganMs = performance.now();

@@ -68,7 +68,9 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     return `${this.site.dir}/mirrors/${this.id}/device`;
   }
 
-  /** Returns the number of bytes that have arrived from the first node. */
+  /**
+   * Returns the number of bytes that this test node has received over its link to the first node of the test.
+   */
   async receivedBytes(): Promise<number> {
     const { stdout } = await this.host.run("ip", "-json", "-statistics", "link", "show", this.site.cable!);
     return JSON.parse(stdout)[0].stats64.rx.bytes;

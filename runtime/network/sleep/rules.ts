@@ -93,7 +93,9 @@ export class SleepRules {
     ]);
   }
 
-  /** Restores the nft table; returns whether it was damaged. */
+  /**
+   * Reinstalls the nft table of these rules if it was changed or deleted. Returns whether that was necessary.
+   */
   restoreTable(): Promise<boolean> {
     return this.#table.restore();
   }

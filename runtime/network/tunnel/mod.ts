@@ -191,7 +191,8 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
       link = this.mtu = undefined;
       await commands.batch("ip", [`link delete ${TUNNEL_INTERFACE}`]);
     }
-    // Set the rules before creating the interface, so that VXLAN's port is never open without them.
+    // Set the firewall rules before creating the tunnel interface, so that the VXLAN port is never open
+    // without them.
     await this.#options.table.set(isNeeded ? chainsOf(plan) : []);
     if (!isNeeded) return true;
     if (link === undefined) await driver.create(plan);

@@ -1,5 +1,6 @@
 #!/bin/sh -e
-# PID 1 of a guest. The variables vm_* come from the kernel's command line; see ../drivers.ts.
+# The init script (PID 1) inside a microVM. The variables vm_* come from the kernel's command line; see
+# ../drivers.ts.
 # shellcheck disable=SC2154 # the kernel sets vm_*
 
 # Switch to a bind mount of the root, because crun's pivot_root fails on the initramfs itself.

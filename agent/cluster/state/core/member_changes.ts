@@ -100,9 +100,9 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     if (isMoved && life !== "live") {
       change.disappeared.push(view);
       const ids = [...view.state?.workloads.keys() ?? []];
-      // Record on disk that the failed node may come back with these workloads. If one of them is stopped
-      // later, its tombstone is then kept longer. Without the record, this agent would forget about the
-      // failed node's workloads when it restarts.
+      // Record on disk that the failed node may come back with these workloads, so that this is still known
+      // after the agent restarts. If such a workload is stopped meanwhile, its tombstone is kept longer, so
+      // that the returning node learns of the stop.
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }

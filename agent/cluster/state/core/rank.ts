@@ -33,8 +33,8 @@ export function isMajority({ alive, known }: Headcount): boolean {
 }
 
 /**
- * Returns a message that explains why this node has no majority. After startup, a node has no majority until
- * it has found another member, regardless of `count`.
+ * Returns a message that explains why this node is considered to be without a majority. If `count` shows a
+ * majority, the reason is that the node has not found the other members since it started.
  */
 export function minorityReason(count: Headcount): string {
   return isMajority(count)
@@ -202,7 +202,10 @@ export class OwnRank {
     return isSettled || this.#marks.size !== before;
   }
 
-  /** Returns the time at which {@linkcode settle} must be called next. */
+  /**
+   * Returns the time at which {@linkcode settle} must next be called to reset ranks that are no longer
+   * needed, in milliseconds.
+   */
   nextMs(): number {
     let next = Infinity;
     if (!this.#isMinority && this.#regainedMs !== undefined) next = this.#regainedMs + QUORUM_REGAINED_MS;

@@ -432,8 +432,8 @@ function nextState(
 }
 
 /**
- * Returns the header of a node's previous published state, updated with the version, time, capacity and
- * cordon state of `given`.
+ * Returns the header of a node's published state (everything but its workloads and tombstones). It is `old`,
+ * updated with the version, time, capacity and cordon state of `given`.
  */
 function mergedHeader(old: NodeStateResponse, given: NodeStateResponse): NodeStateResponse {
   const { incarnation, version, statedAtMs, capacity, cordoned } = given;

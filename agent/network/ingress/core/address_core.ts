@@ -253,8 +253,9 @@ export class AddressCore {
       this.#stranger = undefined;
     }
     const mac = answers.find((answer) => !isMember(answer));
-    // If a machine outside the cluster uses the address while a live node owns it, only the owner reports the
-    // conflict. The owner probes for conflicts each time it announces the address.
+    // Ignore a machine outside the cluster that uses the floating address if another live node owns that
+    // address. The owner reports the conflict, because it probes for conflicts each time it announces the
+    // address.
     if (mac === undefined || (this.#term === undefined && holderAmong(others) !== undefined)) return;
     this.#stranger = { mac, untilMs: nowMs + 2 * ANNOUNCE_MS };
   }

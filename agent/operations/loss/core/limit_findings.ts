@@ -69,9 +69,8 @@ function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
   if (probe === undefined) return [];
   const { freeInodes: free, totalInodes: total, diskReserve: share } = probe;
   const reserve = reserveOf("inodes", { total, share });
-  // Warn only if the free inodes are near the reserve that workloads must leave free. The threshold grows
-  // with that reserve, which is a larger fraction of a small disk. The agent deletes unused images before the
-  // threshold is reached.
+  // Warn only if few inodes are free: less than the fraction `LOW_DISK`, or close to the reserve that
+  // workloads must leave free. The agent deletes unused images before this threshold is reached.
   if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
   const text = `it is low on inodes: ${
     Math.floor(100 * free / total)

@@ -84,7 +84,10 @@ export interface LossPlan {
 interface Loss {
   snapshot: Snapshot;
   ids: ReadonlySet<string>;
-  /** Returns the error for a plan that depends on the given unreachable nodes. */
+  /**
+   * Returns the error that rejects the recovery plan because it needs the unreachable nodes `nodeIds`. `why`
+   * is the start of the message.
+   */
   needs(why: string, nodeIds: readonly string[]): RuntimeError;
 }
 

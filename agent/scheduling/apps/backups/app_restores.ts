@@ -290,8 +290,8 @@ export class AppRestores {
   }
 
   /**
-   * Returns advice for each recreated volume that may now be on a different node, because a placement
-   * constraint could then make `up` fail.
+   * Returns advice for each deleted volume that the restore has recreated, if the volume may have been on a
+   * different node before. In that case, `hypercore up` could fail because of a placement constraint.
    */
   #nodeAdvice({ deleted, contexts, restorePoint }: RestorePlan, { application, isOffsite }: Run): string[] {
     const { core, registers } = this.#options;

@@ -65,7 +65,9 @@ export interface AppsView {
  */
 export interface AppEffect {
   application: string;
-  /** Identifies the step in {@linkcode AppsCore.done}. */
+  /**
+   * Identifies the step. The controller passes it to {@linkcode AppsCore.done} when the step has finished.
+   */
   key: string;
   step: AppStep;
 }

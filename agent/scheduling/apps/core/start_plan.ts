@@ -559,8 +559,8 @@ export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
 }
 
 /**
- * Like {@linkcode shareData}, but a shared managed directory counts only if both workloads can write to the
- * same paths in it.
+ * Returns whether two workloads use the same data. Unlike in {@linkcode shareData}, a managed directory that
+ * both mount counts only if both can write to the same paths in it.
  */
 export function shareFiles(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return shareData(asBindMounts(a), asBindMounts(b));

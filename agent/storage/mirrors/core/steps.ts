@@ -313,9 +313,10 @@ export function promoteUnchanged(known: Register, to: string): Update {
 }
 
 /**
- * Returns the update of a volume's replicated state that gives the primary role back from the target of a
- * failed move (`from`) to the original node (`to`). It applies only if the volume was unmounted cleanly.
- * Otherwise `from` would fall out of sync, and could not take over again if `to` turns out to be gone.
+ * Returns the update of a volume's replicated state that makes the original node (`to`) the primary again,
+ * after a move to the node `from` has failed. The update applies only if the volume was unmounted cleanly.
+ * After an unclean unmount, it would mark the copy on `from` as out of sync, so `from` could not take over if
+ * `to` turned out to be gone.
  */
 export function giveBack(nodes: { from: string; to: string }): Update {
   return (current) => current.mirroring?.isClean ? promote(nodes)(current) : undefined;

@@ -289,8 +289,8 @@ export interface Vote {
  */
 export interface VoteRequest {
   /**
-   * A state of the volume that is known to be chosen. A voting node that is behind adopts it, so a node that
-   * newly joins the vote needs no other preparation.
+   * A state of the volume that a majority has already agreed on. A voter with an older state, or none, adopts
+   * it. This is how a new voter gets its initial state.
    */
   base: Register;
   ballot?: Ballot;

@@ -183,8 +183,9 @@ async function mayHaveForgedName(
 }
 
 /**
- * If release 0.4.0 made root's latest deployment, returns the paths whose symbolic links already existed
- * then. That release stored consent for neither links nor mounts.
+ * Returns the paths whose symbolic links already existed at root's latest deployment, if release 0.4.0 made
+ * that deployment. Otherwise returns none. This is needed because 0.4.0 did not store which links and mounts
+ * root had approved.
  */
 async function linksOfOldRelease(
   paths: readonly ResolvedPath[],

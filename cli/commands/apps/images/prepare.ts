@@ -117,7 +117,8 @@ async function findBuilder(signal: AbortSignal): Promise<Builder> {
   const reasons: string[] = [];
   for (const program of BUILDERS) {
     try {
-      // `docker version` fails if the daemon does not run.
+      // Test the builder with its `version` command. For Docker, this also shows whether the daemon is
+      // running.
       const command = new Deno.Command(program, { args: ["version"], stdin: "null", signal });
       const { success, stdout, stderr } = await command.output();
       const isBuildah = program !== "docker" || /Podman Engine/.test(new TextDecoder().decode(stdout));

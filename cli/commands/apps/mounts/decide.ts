@@ -113,8 +113,9 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     }
     if (!isOfProject) return undefined;
     if (isReadOnly(mount)) return "sent";
-    // For a service that runs on every node, replace the bind mount with one volume per replica, but only if
-    // the path does not exist on this machine. An existing directory would stay behind with outdated files.
+    // For a service that runs on every node, replace the bind mount with one volume per replica only if the
+    // host path does not exist on this machine. An existing directory would no longer receive the service's
+    // writes, and would keep outdated files.
     const isAbsent = (each: PathMount) =>
       each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
     return related(mount).every(isAbsent) ? "filled" : undefined;

@@ -159,7 +159,7 @@ export class OwnState {
     return { incarnation: this.#incarnation, version: this.#version };
   }
 
-  /** Root hash of the state, as defined for `StateUpdate` in peer.proto. */
+  /** Hash over this node's whole published state, as defined for `StateUpdate` in peer.proto. */
   get root(): Uint8Array {
     return this.#root;
   }

@@ -180,8 +180,8 @@ export class FailureDetector {
     const view = table.get(nodeId);
     const sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
     if (view === undefined || !isWatchable(view)) return;
-    // Ignore the report of missing heartbeats if the node has gossiped recently. That message may be its
-    // answer to this very report, because gossip can deliver the two in either order.
+    // Ignore a report that a node's heartbeats are missing if that node has gossiped recently. Its gossip may
+    // be the answer to this report, because the answer can arrive before the report.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
     // A report (doubt) with a `silentMs` of 0 does not claim that heartbeats are missing. It only asks the
     // node to prove through gossip that it is alive.
