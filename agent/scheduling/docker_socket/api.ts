@@ -1,3 +1,5 @@
+import type { RequestListener } from "node:http";
+import { getRequestListener } from "@hono/node-server";
 import { Mutex } from "async-mutex";
 import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
@@ -5,7 +7,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { LogEvent } from "../logs/types.ts";
 import { type Container, dockerId } from "./containers.ts";
 import { type ContainerWatch, eventMessage } from "./events.ts";
-import { CONTAINER_FILTERS, EVENT_FILTERS, NETWORK_FILTERS, parseFilters } from "./filters.ts";
+import { containerFilters, EVENT_FILTERS, NETWORK_FILTERS, parseFilters } from "./filters.ts";
 import { logFrames, statsStream } from "./streams.ts";
 import { detailsOf, networkOf, type Sample, summaryOf } from "./views.ts";
 
@@ -69,7 +71,9 @@ export function dockerApi(options: DockerApiOptions): Hono {
     const limit = Number(c.req.query("limit"));
     const isAll = isSet(c, "all") || limit > 0 || filters?.includes('"status":');
     const found = all().filter(({ state }) => isAll || state === "running" || state === "restarting")
-      .filter(parseFilters(filters, CONTAINER_FILTERS)).map(summaryOf).sort((a, b) => b.Created - a.Created);
+      .filter(parseFilters(filters, containerFilters(watch.current()))).map(summaryOf).sort((a, b) =>
+        b.Created - a.Created
+      );
     return c.json(limit > 0 ? found.slice(0, limit) : found);
   });
   app.get("/containers/:id/json", (c) => c.json(detailsOf(find(c))));
@@ -100,6 +104,18 @@ export function dockerApi(options: DockerApiOptions): Hono {
     return c.json({ message: reasonOf(error) }, error instanceof RuntimeError && STATUSES[error.code] || 500);
   });
   return app;
+}
+
+/**
+ * Adapts the API to a server of `node:http`. Ignores the header `Host`, as Docker does. Clients of a Unix
+ * socket send values that Hono would reject as invalid in a URL, such as "v1.27" from rsyslog's `imdocker`.
+ */
+export function requestListener({ fetch }: Hono): RequestListener {
+  const listener = getRequestListener(fetch, { overrideGlobalObjects: false });
+  return (request, response) => {
+    request.headers.host = "docker";
+    return listener(request, response);
+  };
 }
 
 /**

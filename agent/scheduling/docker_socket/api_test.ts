@@ -1,4 +1,8 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -7,9 +11,11 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import { Directory } from "../../network/discovery/directory.ts";
-import { dockerApi, type DockerApiOptions } from "./api.ts";
+import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";
 import { Containers, type ContainersOptions } from "./containers.ts";
 import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
+import { containerFilters, parseFilters } from "./filters.ts";
+import { logFrames } from "./streams.ts";
 
 function revision(color: string, { isListed = true, replicaIds = ["a"] } = {}) {
   const template = { labels: { color }, env: ["PASSWORD=hunter2"], args: ["hunter2"], networks: ["my-net"] };
@@ -148,6 +154,38 @@ Deno.test("filters need all labels, and invalid or oversized filters are rejecte
   for (const filters of [{ constructor: ["a"] }, ...names.map((name) => ({ name }))]) {
     assert.equal(await count(filters), 400);
   }
+});
+
+Deno.test("a request is served even if its Host header is not a valid host name", async () => {
+  await using server = createServer(requestListener(new Shop().api)).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  for (const host of ["v1.27", "/var/run/docker.sock"]) {
+    const connection = await Deno.connect({
+      hostname: "127.0.0.1",
+      port: (server.address() as AddressInfo).port,
+    });
+    await connection.write(Buffer.from(`GET /_ping HTTP/1.1\r\nHost: ${host}\r\nConnection: close\r\n\r\n`));
+    assert.match(await new Response(connection.readable).text(), /^HTTP\/1.1 200 /, host);
+  }
+});
+
+Deno.test("the filter since lists newer containers, and all if the given container is gone", () => {
+  const [shop] = new Shop().list();
+  const all = new Map(["a", "b", "c"].map((id, index) => {
+    const workload = create(WorkloadStateSchema, { createdAtMs: BigInt(index + 1) });
+    return [id, { ...shop, id, name: `web-${id}`, workload }];
+  }));
+  const since = (value: string) => {
+    const matches = parseFilters(JSON.stringify({ since: [value] }), containerFilters(all));
+    return [...all.values()].filter(matches).map(({ id }) => id).join("");
+  };
+  assert.deepEqual(["a", "web-b", "c", "gone"].map(since), ["bc", "c", "", "abc"]);
+});
+
+Deno.test("each log line is a chunk of its own, also if several were written at once", async () => {
+  const events = ReadableStream.from([{ case: "lines" as const, value: { data: Buffer.from("a\nbc\n") } }]);
+  const chunks = await Array.fromAsync(logFrames(events, { hasTerminal: false, hasTimestamps: false }));
+  assert.deepEqual(chunks.map(String), ["\x01\0\0\0\0\0\0\x02a\n", "\x01\0\0\0\0\0\0\x03bc\n"]);
 });
 
 Deno.test("a client that lists and then subscribes misses no change of labels", async () => {

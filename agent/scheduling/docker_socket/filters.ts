@@ -13,7 +13,21 @@ const MAX_PATTERN_LENGTH = 256;
 /** The supported filters. Each turns a filter's value into a test. */
 type Filters<T> = Record<string, (value: string) => (item: T) => boolean>;
 
-export const CONTAINER_FILTERS: Filters<Container> = {
+/** Returns the filters of `GET /containers/json`. `all` has the containers by id. */
+export function containerFilters(all: ReadonlyMap<string, Container>): Filters<Container> {
+  const createdMs = (container?: Container) => container?.workload?.createdAtMs ?? 0n;
+  return {
+    ...CONTAINER_FILTERS,
+    // rsyslog's `imdocker` finds new containers by asking for those since the newest one that it knows. If
+    // that container was removed, all containers match, because an error would hide new containers for good.
+    since: (value) => {
+      const known = all.values().find(({ id, name }) => name === value || id.startsWith(value));
+      return (container) => createdMs(container) > createdMs(known);
+    },
+  };
+}
+
+const CONTAINER_FILTERS: Filters<Container> = {
   id: (value) => ({ id }) => id.startsWith(value),
   name: (value) => {
     const matches = namePattern(value);

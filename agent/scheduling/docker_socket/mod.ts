@@ -7,7 +7,6 @@
 
 import { create } from "@bufbuild/protobuf";
 import { createContextValues, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
-import { getRequestListener } from "@hono/node-server";
 import { ReadLogsRequestSchema } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import {
   ReadStatsRequestSchema,
@@ -24,7 +23,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { readLogs } from "../logs/mod.ts";
 import type { LogsOptions } from "../logs/types.ts";
-import { dockerApi, type DockerApiOptions } from "./api.ts";
+import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";
 import { Containers, type ContainersOptions } from "./containers.ts";
 import { ContainerWatch } from "./events.ts";
 
@@ -45,10 +44,9 @@ export function openDockerSocket(options: DockerSocketOptions): Feature {
   const containers = new Containers(options);
   return {
     start() {
-      options.engine.dockerSockets.serve((id) => {
-        const { fetch } = dockerApi(clientOptions(id, { ...options, containers }));
-        return getRequestListener(fetch, { hostname: "docker", overrideGlobalObjects: false });
-      });
+      options.engine.dockerSockets.serve((id) =>
+        requestListener(dockerApi(clientOptions(id, { ...options, containers })))
+      );
     },
   };
 }

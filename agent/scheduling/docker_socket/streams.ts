@@ -19,6 +19,9 @@ const STDOUT = 1;
  * Converts log lines to Docker's stream format. Unless the container has a terminal, each line gets a header
  * of 8 bytes with the stream and the length. Our logs do not separate the two outputs, so all lines are
  * standard output.
+ *
+ * Yields each line separately, so that it becomes one HTTP chunk, as with Docker. rsyslog's `imdocker` reads
+ * only the first line of a chunk, and drops the others.
  */
 export async function* logFrames(
   events: AsyncIterable<LogEvent>,
@@ -28,15 +31,13 @@ export async function* logFrames(
     if (event.case !== "lines") continue;
     const { data = new Uint8Array(), writtenMs } = event.value;
     const prefix = Buffer.from(hasTimestamps ? `${timeOf(writtenMs)} ` : "");
-    const parts: Uint8Array[] = [];
     for (let start = 0; start < data.length;) {
       const line = data.subarray(start, data.indexOf(NEWLINE, start) + 1 || data.length);
       const header = Buffer.of(STDOUT, 0, 0, 0, 0, 0, 0, 0);
       header.writeUInt32BE(prefix.length + line.length, 4);
-      parts.push(...hasTerminal ? [] : [header], prefix, line);
+      yield Buffer.concat(hasTerminal ? [prefix, line] : [header, prefix, line]);
       start += line.length;
     }
-    yield Buffer.concat(parts);
   }
 }
 
