@@ -14,7 +14,8 @@ const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   exhausted: Code.ResourceExhausted,
   precondition: Code.FailedPrecondition,
   denied: Code.PermissionDenied,
-  // Means that an image registry requires credentials; the API client itself is authenticated.
+  // This error means that an image registry requires credentials. It does not map to `Unauthenticated`, which
+  // would tell the API client that its own token was rejected.
   unauthenticated: Code.FailedPrecondition,
   unavailable: Code.Unavailable,
   timeout: Code.DeadlineExceeded,

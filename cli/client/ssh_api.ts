@@ -41,7 +41,8 @@ export function openSshApi(destination: SshDestination, options: SshApiOptions):
 }
 
 async function connect(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {
-  // Dial before the first call, so that typing a password does not count against that call's timeout.
+  // Open the SSH connection before the first API call, so that the time for typing an SSH password does not
+  // count against that call's timeout.
   const first = await dial(destination, options);
   const unused = [first];
   const session = new ApiSession(new URL(URL_OF_AGENT), {

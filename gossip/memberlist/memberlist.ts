@@ -403,7 +403,8 @@ function versionConflict(remote: readonly PushPullNode[], local: readonly Node[]
     range.maxDMin = Math.max(range.maxDMin, vsn[3]);
     range.minDMax = Math.min(range.minDMax, vsn[4]);
   };
-  // Most nodes share one `vsn` array, so consecutive nodes with the same array are checked only once.
+  // The previous node's protocol versions (`vsn`). Most nodes share the same array object, so a node is
+  // skipped if its array is the one that was just checked.
   let last: Uint8Array | undefined;
   for (const { state, vsn } of remote) {
     if (vsn !== last && state === NodeState.alive) widen(last = vsn);

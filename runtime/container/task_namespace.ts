@@ -47,7 +47,10 @@ export function originalSpec(stored: Record<string, unknown>): Record<string, un
   return inUserNamespace({ ...stored, linux, mounts: JSON.parse(mounts), annotations }, undefined);
 }
 
-/** Adds annotations to a modified spec, from which {@linkcode originalSpec} can restore the original spec. */
+/**
+ * Returns the changed OCI spec, with the original mounts and seccomp filter saved in annotations. {@linkcode
+ * originalSpec} uses them to restore the original spec.
+ */
 function marked(
   changed: Record<string, unknown>,
   { mounts = [], linux, annotations }: Spec,

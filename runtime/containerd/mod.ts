@@ -178,7 +178,10 @@ export class ContainerdSupervisor implements AsyncDisposable {
     return true;
   }
 
-  /** Records that another program's containerd has this node's containers. */
+  /**
+   * If `socket` belongs to a containerd that the agent does not run itself, writes the socket's path to the
+   * data directory, to remember where this node's containers are.
+   */
   async #noteExternal(socket: string): Promise<void> {
     if (socket === this.#privateSocket || await readIfThere(this.#externalFile) === socket) return;
     await makeDirectory(this.#options.dataDir, { mode: 0o711 });

@@ -81,7 +81,7 @@ export class RegistryClient implements Disposable {
     this.#wait = options.wait ?? sleep;
   }
 
-  /** Replaces the mirrors for later requests. */
+  /** Sets the registry mirrors that all later requests use. */
   useMirrors(mirrors: RegistryClientOptions["mirrors"]): void {
     this.#options = { ...this.#options, mirrors };
   }

@@ -100,7 +100,10 @@ async function settledOrAborted(before: Promise<void>, key: string, signal?: Abo
 export class SharedLock {
   /** Resolves when the last operation that has requested this lock in exclusive mode has finished. */
   #alone: Promise<unknown> = Promise.resolve();
-  /** Promises that resolve when the pending shared operations have finished. */
+  /**
+   * One promise for each operation that holds or awaits this lock in shared mode. It resolves when the
+   * operation has finished.
+   */
   readonly #sharing = new Set<Promise<unknown>>();
 
   /** Runs `work` with the lock in shared mode, so that other shared operations can run at the same time. */

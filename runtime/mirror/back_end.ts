@@ -130,8 +130,8 @@ export class BackEnds {
       await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
       await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
       await this.#removeDaemons(next.name);
-      // Sync the disk image here, to make the previous daemon's writes durable. The new QEMU process would
-      // not do it, because it ignores a flush until it has written something itself.
+      // Sync the disk image here, so that the writes of the previous QEMU daemon are durable. The new daemon
+      // would not sync them, because QEMU ignores a flush until it has written something itself.
       const synced = file.sync().catch(async (error) => {
         if (former !== undefined && !limits.signal.aborted) {
           await this.#store({ ...former, hasLostWrites: true });

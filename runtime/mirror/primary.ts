@@ -145,7 +145,11 @@ export class PrimaryStack implements Primary, Disposable {
     return this.#fileSystem.level();
   }
 
-  /** Implements `BlockCopy.deletedSpace`. */
+  /**
+   * Returns how much space deleted files still occupy in the disk image, and the size of the live data.
+   * Returns undefined if the volume is not mounted, or can return freed space to the host. Implements
+   * `BlockCopy.deletedSpace`.
+   */
   async deletedSpace(): Promise<DeletedSpace | undefined> {
     const level = await this.level();
     if (level === undefined || (await this.#front.mode())?.canTrim) return undefined;

@@ -5,7 +5,10 @@ export interface TokenFields {
   name: string;
   /** Random secret in base64url. */
   secret: string;
-  /** Pin of the agents' self-signed certificates, see `pinOf`. */
+  /**
+   * Fingerprint of the public key in the agents' self-signed API certificates, by which a client verifies the
+   * server. See `pinOf`.
+   */
   pin: string;
 }
 

@@ -56,8 +56,9 @@ export class PortWaits {
   }
 
   /**
-   * Returns the time until which a newly started target of a port may not be listening yet, in milliseconds
-   * since the epoch. Returns 0 if no target is new.
+   * A container that has just started may not listen on its published port yet. Returns when this grace
+   * period ends for the last of the port's containers, in milliseconds since the epoch. Returns 0 if none has
+   * just started.
    */
   startsUntilMs({ targets }: ServedPort): number {
     return Math.max(0, ...targets.map(({ address }) => this.#untilMs.get(address) ?? 0));

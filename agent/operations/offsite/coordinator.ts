@@ -128,8 +128,8 @@ export class Coordinator implements AsyncDisposable {
       try {
         const saved = await untilAborted(attempt.saved, scope.signal);
         if (attempt.oldest >= first) return saved;
-        // This backup contains snapshots of slow volumes that were taken before the caller asked for a
-        // backup. Make another one, so that all data is at least as new as the request.
+        // For some slow volumes, the offsite backup that just finished reuses snapshots from before the
+        // caller's request. Make another backup, so that all data is at least as new as the request.
         attempt = await this.#tryOnce(scope.signal);
       } catch (error) {
         if (!(error instanceof LateVolumes)) throw error;

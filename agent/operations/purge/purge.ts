@@ -219,7 +219,10 @@ export class Purge {
     });
   }
 
-  /** Deletes the application's records, except for the parts that describe remaining data. */
+  /**
+   * Deletes the cluster's records about the purged application. Keeps what is needed to describe data that
+   * the purge has left in place.
+   */
   async #forget(): Promise<void> {
     const { apps: { store, inventory }, registers, folders } = this.#options;
     const { application } = this.#request;

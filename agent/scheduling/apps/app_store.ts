@@ -690,8 +690,9 @@ export class AppStore
   }
 
   /**
-   * An application's record of host directories can contain a pending value, written ahead of a revision.
-   * Returns that value if the revision has become the desired one, and otherwise the previous value.
+   * Returns the version of an application's directory settings that is in force. A deployment first stores
+   * its new settings as `pending`. They apply once the deployment's revision has become the application's
+   * desired revision; until then, the previous settings apply.
    */
   #committed(name: string, { pending, ...before }: AppFolders): AppFolders {
     return pending !== undefined && pending.revision === this.record(name)?.revision

@@ -37,7 +37,10 @@ export function requireTranslatedRoutes(
   );
 }
 
-/** Implements `AppService.GetTranslatedRoutes`. */
+/**
+ * Returns the HTTP routes of an application's services that may have been translated from reverse-proxy
+ * labels. Implements `AppService.GetTranslatedRoutes`.
+ */
 export function translatedRoutes(
   application: string,
   { store, core, client, scope }: {

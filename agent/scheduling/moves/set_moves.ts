@@ -39,8 +39,8 @@ export class SetMoves {
 
   /**
    * Takes the lock that lets only one member of a stateful set move at a time, waiting if necessary. Returns
-   * undefined if the workload is in no set. There is one lock per application, because a group can be in
-   * several sets.
+   * undefined if the workload is in no set. All sets of an application share one lock, because replicas that
+   * move together can belong to different sets.
    */
   async lock({ replica }: Moving, signal: AbortSignal): Promise<Lock | undefined> {
     const { locks, otherMembers } = this.#options;

@@ -40,8 +40,8 @@ export interface ClusterPoliciesOptions {
 /** A spawn request after the evaluation of its placement policy. */
 export interface JudgedRequest {
   /**
-   * The request with its policy embedded as JSON, because other nodes may not have a policy of the requested
-   * name.
+   * The spawn request, with the full JSON text of its placement policy. The policy's name would not be
+   * enough, because other nodes may not have a policy of that name.
    */
   request: VmSpawnRequest;
   /**

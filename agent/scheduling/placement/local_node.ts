@@ -384,8 +384,8 @@ export class LocalNode {
     const { capacity, usage } = manager;
     const settings = String(new URLSearchParams(this.#options.settingDigests));
     return {
-      // Omit evicted containers that have exited but that this node cannot remove, so that they do not hold
-      // up an update.
+      // Omit workloads that were evicted from this node and whose containers have exited, even if this node
+      // cannot remove the containers. An update of the application would otherwise wait for them.
       workloads: manager.list().filter(({ phase, givenUp }) => phase !== "stopping" || !givenUp?.hasEnded)
         .map((workload) => this.#state(workload)),
       capacity: {

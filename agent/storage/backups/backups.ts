@@ -541,8 +541,8 @@ export class LostPlaces {
     const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
       isRevoked && !before.get(key)?.isRevoked
     );
-    // A node can also drop out of a volume's list of backup nodes because its backups were moved to other
-    // nodes. If that node is still live, no backup was lost.
+    // A node's entry for a volume's backups also disappears when the backups were moved to other nodes. So
+    // count a missing entry as lost backups only if its node is not live.
     const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
     const removed = [...before].filter(([key, place]) =>
       !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)

@@ -94,7 +94,10 @@ export interface VolumeHistory {
     atMs: number;
     /** Ids of all volumes that were backed up together. */
     volumes: readonly string[];
-    /** Ids of the volumes that the application needed at that time, if the backup records them. They override `isRequired`. */
+    /**
+     * Ids of the volumes that the application needed when the backup was made, if the backup records them. If
+     * present, this list is used instead of each volume's `isRequired`.
+     */
     required?: readonly string[];
     /** Name of the node that stores the backup. */
     node: string;

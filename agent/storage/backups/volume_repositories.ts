@@ -368,7 +368,10 @@ export class VolumeRepositories {
     return this.#noteFull(nodeId, this.#options.repositoryNodes.mirror(nodeId, from, { signal }));
   }
 
-  /** Waits for a write to a node. If it fails for lack of disk space, the next backup uses another node. */
+  /**
+   * Waits for a write of backup data to a node, and rethrows any error. If the node's disk was full,
+   * remembers that, so that the next backup uses another node.
+   */
   async #noteFull(nodeId: string, written: Promise<void>): Promise<void> {
     try {
       await written;

@@ -42,7 +42,7 @@ export class ImageRecords {
 
   /**
    * Returns the digest of the image that was loaded under this name, or undefined if there is none. Throws
-   * `precondition` if the name is quarantined.
+   * `precondition` if the name is quarantined because a node that has since been revoked set it.
    */
   resolve(reference: string): string | undefined {
     const image = this.get(reference);

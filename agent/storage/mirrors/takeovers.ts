@@ -283,8 +283,8 @@ export class Takeovers {
           reason: "this node's copy was rolled back to older data",
         });
       }
-      // Clean up the volume's directory and workloads that may remain from when this node was last its
-      // primary. Keep them if they were left by an interrupted move, because those workloads will be started
+      // This node may still have a directory and workloads from when it was last the volume's primary. Clean
+      // them up, unless they remain from an interrupted move, in which case the workloads will be started
       // again.
       const isAwaited = this.#context.manager.usersOf(value.name).some(awaitsSuccessor) &&
         (await this.#context.store.get(value.name))?.copy?.id === own!.id;

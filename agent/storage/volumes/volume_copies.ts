@@ -91,8 +91,9 @@ export interface VolumeCopiesOptions {
 }
 
 /**
- * Reconciles the copies on this node's disk with the registers of their volumes. Only the copy of the newest
- * epoch is mounted. Any other copy is "set aside": kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
+ * Keeps the volume copies on this node's disk consistent with each volume's replicated state (its register).
+ * Only the copy that this state names as current is mounted. An outdated copy is "set aside", which means
+ * that it is kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
  */
 export class VolumeCopies implements AsyncDisposable {
   /** Serializes the changes to this node's copy of each volume, by volume name. */

@@ -177,8 +177,9 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
   await volumes.requireCurrent(workload.spec.mounts, context.closing.signal);
-  // If `decideLater` stopped the workload while the outcome of its move was unknown, store that it must start
-  // again regardless of its restart policy. This survives a restart of the agent.
+  // The workload is in the phase "backing-off" if `decideLater` stopped it while the outcome of its move was
+  // unknown. Store in its record that it must start again regardless of its restart policy, even if the agent
+  // restarts first.
   const isHeld = workload.phase === "backing-off";
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
   await engine.setLabels(id, encodeState(own));

@@ -52,8 +52,8 @@ function requestJson(
   options: Parameters<typeof printRequest>[1],
 ): string {
   const request = create(DeployRequestSchema, {
-    // Omit the project files that are stored for `checkout`, because `.env` can contain secrets that no
-    // service uses.
+    // Send only these fields of the application. This omits the copy of the project's files that a deployment
+    // stores for `hypercore checkout`, because `.env` can contain secrets that no service uses.
     application: { name, services, contents, merge },
     services: options.services,
     recreated: options.recreated,

@@ -12,8 +12,8 @@ export const NEIGHBOR_DISCOVERY = "{ nd-neighbor-solicit, nd-neighbor-advert }";
  * passes is neighbor discovery, and the ping by which a virtual machine learns that its node has IPv6.
  */
 export function ipv6Chains(proxyHosts: readonly string[] | undefined): string {
-  // Match all of fe80::/64, because the host's end of a link that got IPv6 after its creation has a second
-  // link-local address.
+  // Matches packets for the container's gateway, which is the host's end of the veth link. Match all of
+  // fe80::/64, because the gateway has a second link-local address if the link got IPv6 after its creation.
   const toGateway = "ip6 daddr { fe80::/64, ff02::1:ff00:0/104 }";
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const notTranslated = [...PRIVATE_IPV4_NETWORKS, ...METADATA_NETWORKS.ipv4].map(nat64Of);

@@ -70,9 +70,9 @@ export class Ipv6Routing {
     const isAllowed = lines.includes("default/disable_ipv6:0");
     if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
     const isOff = lines.includes("all/forwarding:0");
-    // Decide whether IPv6 forwarding is needed only by the agent. This is true if forwarding is currently
-    // off. It is also true if an agent turned it on and the default for new interfaces is still off: the
-    // agent leaves that default alone, whereas other programs that enable forwarding turn it on.
+    // Decide whether only the agent needs IPv6 forwarding on this machine. That is so if forwarding is off
+    // now. It is also so if an earlier agent turned it on and `default/forwarding` is still 0. Agents leave
+    // that setting at 0, whereas other programs that enable forwarding set it to 1.
     const isOwn = isOff ||
       lines.includes("default/forwarding:0") && (before?.isOwn ?? await this.#isGuarded());
     if (isOwn !== before?.isOwn) {

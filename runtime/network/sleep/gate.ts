@@ -97,8 +97,8 @@ export class Gate implements SleepGate {
   constructor(readonly address: string, private readonly options: GateOptions) {}
 
   async use(): Promise<ForwardedActivity> {
-    // Count the packets that are being held back both before and after the measurement. A packet that is
-    // released during the measurement may otherwise be counted neither here nor by the kernel.
+    // Count the held-back packets twice, before and after asking the kernel for the connections in use. A
+    // packet that is released in between could otherwise be missed by both this count and the kernel's.
     const before = this.#held.size;
     const { inUse, idleMs } = await this.options.measure();
     return { inUse: inUse + Math.max(before, this.#held.size), idleMs };

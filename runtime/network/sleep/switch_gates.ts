@@ -35,9 +35,9 @@ export type Wait =
    */
   | { kind: "port"; hostPort: number; count: number; hosts?: readonly string[]; spared: readonly string[] }
   /**
-   * Holds connections to a new container on this node until it listens on the requested port. If `clients` is
-   * set, applies to connections from these containers. Otherwise applies to connections through published
-   * ports, except those from the containers in `spared`.
+   * Delays connections to a newly started container on this node until it listens on the requested port. If
+   * `clients` is set, connections from these containers are delayed. Otherwise connections through published
+   * ports are delayed, except those from the containers in `spared`.
    */
   | {
     kind: "start";

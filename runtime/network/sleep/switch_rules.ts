@@ -16,8 +16,8 @@ export function switchChains(waits: readonly ActiveWait[], marks: { early: strin
 }
 
 function earlyChains(waits: readonly ActiveWait[], bit: string): Chain[] {
-  // Skip packets that have already passed these chains once: those from loopback, and those that were
-  // detoured through the veth pair for published ports.
+  // Skip packets that pass through these chains for the second time. These are packets that arrive on
+  // loopback, or on the veth pair through which connections to published ports are looped back.
   const hooks = { prerouting: `iifname != "lo" iifname != "${PORT_LOOP_PREFIX}*"`, output: `oifname "lo"` };
   return [
     markingChain("hold_early", bit),

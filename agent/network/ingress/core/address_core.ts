@@ -81,8 +81,8 @@ interface Watch {
    */
   mac?: string;
   /**
-   * The number of unanswered probes of the floating address at the time when this node confirmed that it can
-   * reach a majority of the machines, and so is not itself cut off.
+   * How many probes of the floating address had gone unanswered when this node confirmed that it can reach a
+   * majority of the machines. That confirmation shows that this node is not the one that is cut off.
    */
   reachedAt?: number;
   /**

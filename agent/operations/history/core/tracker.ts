@@ -333,7 +333,10 @@ function awaitsStart(
     services.some(({ name, isStopped }) => name === service && isStopped);
 }
 
-/** Subtracts from an outage the time in which only the agent was down and the replica kept working. */
+/**
+ * Shortens the downtime of an incident by the time during which only the node's agent was down, while the
+ * replicas kept working.
+ */
 function withoutUnattendedTime(
   incident: StoredIncident,
   affected: readonly ObservedReplica[],

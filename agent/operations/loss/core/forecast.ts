@@ -231,8 +231,9 @@ export class Forecast {
     if (paths.length === 0) return undefined;
     const check = nodeCheck({ ...workload, judge: undefined });
     const heirs = this.#live.filter((node) => node.id !== workload.nodeId && check(node) === undefined);
-    // Find a host path whose files the workload could lack after a failover. For a workload without volumes,
-    // it is enough if one other node has the files, because placement prefers such a node.
+    // Find a mounted host path whose files could be missing on the node to which the workload fails over. A
+    // workload without volumes is at risk only if all other nodes lack the files, because placement prefers a
+    // node that has them.
     const path = paths.find((path) =>
       workload.volumes.length > 0
         ? heirs.some((node) => lacks(node, path))

@@ -21,8 +21,8 @@ export function homeNodeFindings(application: string, home: AppHome | undefined)
     const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
     const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
     if (hasLateChanges) return [warning];
-    // Describe the managed directory without mentioning where the directory that it replaced is kept. That
-    // has nothing to do with its being unavailable.
+    // Clear `original`, so that the warning about the unavailable managed directory does not mention where
+    // the old directory from before the conversion is kept. That is irrelevant to the warning.
     const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);
     return [{ ...warning, text, summary }];
   });

@@ -54,8 +54,8 @@ export class DataImages {
     const noted = versions.dataImages(application)?.images;
     if (store.record(application)?.isRemoving !== false) return noted ?? versions.lastRun(application);
     const stopped = this.#unstarted(application);
-    // During a rollout, prefer the newer image as soon as it has a container, because that container may have
-    // migrated the data.
+    // During a rollout, a service has replicas with the old and the new image. Prefer the new image as soon
+    // as a container runs it, because that container may have converted the data to a new format.
     const rank = ({ instance }: ReplicaImage) =>
       instance === undefined ? -1 : numberOf(instance.workload.sourceRequest!.replica!.revision);
     const present = this.#replicas(application).filter(({ isDesired }) => isDesired).sort((a, b) =>

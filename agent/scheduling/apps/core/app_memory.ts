@@ -42,8 +42,9 @@ export class AppMemory {
    */
   readonly #paced = new Map<string, number>();
   /**
-   * Keys of the rollout steps that {@linkcode takePaced} has postponed to limit concurrent starts. `now` is
-   * for the current reconciliation of the application, and `before` for the previous one.
+   * Keys of the rollout steps that {@linkcode takePaced} has postponed so that not too many replicas start at
+   * once. `now` has those from the current reconciliation of the application, and `before` those from the
+   * previous one.
    */
   #postponed = { now: new Set<string>(), before: new Set<string>() };
   #wakeMs = Infinity;

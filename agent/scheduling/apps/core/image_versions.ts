@@ -66,8 +66,8 @@ export function pulledVersion(
 }
 
 /**
- * Finds the image tags whose newly pulled digest was waiting to be deployed (`isPending`), and has now been
- * deployed to every service with that tag. Returns the tags' entries with `isPending` cleared.
+ * An image tag is marked as `isPending` while its newly pulled digest is not deployed yet. Returns the
+ * pending tags whose digest all services with that tag now use, with `isPending` cleared.
  */
 export function takenVersions(known: readonly KnownVersion[], services: readonly Service[]): KnownVersion[] {
   return known.filter(({ imageRef, digest, isPending }) => {

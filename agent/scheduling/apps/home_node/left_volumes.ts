@@ -191,8 +191,8 @@ export class LeftVolumes {
     for (const [from, registers] of Map.groupBy(away, ({ holder }) => holder)) {
       let mirror: string | undefined;
       if (!this.#isLive(from)) {
-        // Volumes without mirrors cannot leave an unreachable node. Plan no move, and let the placement of
-        // the replicas report that they need that node.
+        // The node with these volumes is unreachable, and volumes without mirrors cannot be moved from it.
+        // Plan no move. Placing the replicas will then fail with an error that names that node.
         if (home === undefined && !registers.every(isMirrored)) return [];
         const preferred = to ?? this.options.volumeRecords.homes.nodeOf(application)?.nodeId;
         mirror = this.#successor(registers, preferred);

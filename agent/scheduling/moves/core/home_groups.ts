@@ -73,7 +73,10 @@ export class HomeGroups {
   }
 }
 
-/** Reports whether a workload belongs to a group. */
+/**
+ * Reports whether a workload belongs to a group that fails back to its home node together. It does if it is
+ * one of the group's replicas, or uses one of the group's volumes.
+ */
 export function isInGroup(request: VmSpawnRequest, { slotIds, volumes }: HomeGroup): boolean {
   return slotIds.includes(request.replica?.slotId ?? "") ||
     requestedVolumes(request).some((name) => volumes.includes(name));

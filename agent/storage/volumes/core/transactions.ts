@@ -53,9 +53,9 @@ export function* changeInTransaction(
   stepId: string,
 ): Changes<TransactionOutcome> {
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
-  // Lock the first volume's state before the others. Competing transactions then conflict on that volume
-  // first, and a node that finds one of the other volumes locked can abort the transaction through the first
-  // one.
+  // Lock the first volume's replicated state before the others. Competing transactions then conflict there
+  // first. The first volume also records whether this transaction has committed, so a node that finds another
+  // volume locked can abort the transaction there.
   const first = yield* lockAll(changes.slice(0, 1), step);
   if (typeof first === "string") return first;
   const others = yield* lockAll(changes.slice(1), step);

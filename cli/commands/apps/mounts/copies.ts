@@ -45,7 +45,10 @@ export interface CopiedMount {
   readonly note?: Note;
 }
 
-/** The result of {@linkcode planCopies}. */
+/**
+ * The mounts whose host files are copied into a deployment, and the contents of those files. Returned by
+ * {@linkcode planCopies}.
+ */
 export interface CopyPlan {
   readonly mounts: readonly CopiedMount[];
   /**

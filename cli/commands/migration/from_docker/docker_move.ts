@@ -131,9 +131,9 @@ export function reportMove(
  */
 async function unchangedContainers(moving: MigrationContext): Promise<DockerContainer[]> {
   const { application, project: planned, copies, others, engine } = moving.move;
-  // Fetch the cluster's record of the application's volumes again. It now marks the volumes that this
-  // deployment has begun to seed as incomplete, so the following check does not mistake them for existing
-  // data.
+  // Fetch the cluster's record of the application's volumes again. The record now says that the volumes which
+  // this migration has begun to fill are incomplete. The next check, which refuses to overwrite existing
+  // data, then ignores them.
   const known = await knownDirectories(moving.project, moving);
   await refuseIfPresent({ ...moving, known, action: actionOf(moving) });
   const docker = without(others, await engine.state());

@@ -337,8 +337,8 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
 async function consentForDocker(plan: Plan): Promise<Consent> {
   const { project } = plan;
   const mountedPaths = project.localMounts.map(({ path }) => resolvePath(path));
-  // If a host path is mounted both read-only and writable, ask only about the writable access, because that
-  // is the only consent that a deployment stores.
+  // If a host path is mounted both read-only and writable, ask the user to approve only the writable access.
+  // A deployment stores only that approval, so the read-only access would always look new.
   const reaches = project.reaches.filter(({ kind, name }) =>
     kind !== "folder" || !name.endsWith(":ro") ||
     !project.reaches.some((other) => other.name === name.replace(/:ro$/, ":rw"))

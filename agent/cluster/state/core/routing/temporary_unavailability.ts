@@ -201,8 +201,9 @@ export class TemporaryUnavailability {
     const replica = last.sourceRequest?.replica;
     if (replica === undefined ? isStopped(last.id) : !serving.isWanted(replica)) return false;
     const present = ids.filter((id) => !this.#isMissing(id, served));
-    // A missing replica is expected back, because the application's controller restarts it. A missing
-    // standalone workload is expected back only if it is mirrored, because a mirror may be taking over.
+    // No node has an instance any more. A replica will come back, because the application's controller
+    // restarts it. A standalone workload may come back only if its volumes are mirrored, because a mirror may
+    // be taking over.
     if (present.length === 0) return replica !== undefined || last.mirrored;
     if (served.some(({ state }) => !present.includes(state.id) && this.#isSelected(state))) return true;
     return present.some((id) => {

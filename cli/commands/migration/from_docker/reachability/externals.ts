@@ -17,9 +17,8 @@ import { labelOf } from "../../docker/project.ts";
 import { settingsOf } from "./mentions.ts";
 
 /**
- * Returns why an external network or volume cannot migrate, with the remedy. Returns undefined if all can.
- * Volumes whose driver is not `local` are not checked here but by `moveProblem`, which accepts them once
- * their files were imported.
+ * Returns why one of the project's external Docker networks or volumes cannot be migrated, with the remedy.
+ * Returns undefined if all can. Volumes whose driver is not `local` are left to `moveProblem`.
  */
 export function externalProblem(
   application: MigrationSource["application"],
