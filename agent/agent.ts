@@ -196,7 +196,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
   );
-  proxy.open().catch(() => {}); // Ignore the error here. The second `open` call throws it, after the runtime has been opened.
+  proxy.open().catch(() => {}); // Start the proxy while the container runtime is being opened. Ignore an error here, because `await proxy.open()` below throws it again.
   const { engine, images, networks, check: runtimeCheck, processes, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),

@@ -113,8 +113,8 @@ export class Allowlist {
   }
 
   /**
-   * Returns the host paths that the current entries make writable for at least one workload. The paths of
-   * removed entries are in {@linkcode WriteHistory}.
+   * Returns the host paths that the allowlist currently lets at least one workload write to. {@linkcode
+   * WriteHistory} has the paths that were writable earlier.
    */
   writablePaths(): WritablePath[] {
     return writableBy(Object.values(this.list()).flat());
@@ -193,8 +193,8 @@ export function entryFor(application: string | undefined, what: string): string 
 }
 
 /**
- * Splits an entry into the application that it is restricted to, if any, and the rest. The inverse of
- * {@linkcode entryFor}.
+ * Splits an allowlist entry into the application that it is restricted to, if any, and what it allows. The
+ * inverse of {@linkcode entryFor}.
  */
 export function splitEntry(entry: string): { application?: string; what: string } {
   const [, application, what = entry] = /^app:([a-z0-9][a-z0-9-]{0,62}):(.+)$/.exec(entry) ?? [];

@@ -104,7 +104,9 @@ export interface PeerApi<S extends DescService = DescService> {
   recorded: { [Name in keyof S["method"]]?: Recorded };
 }
 
-/** Declares a service for the other members. */
+/**
+ * Declares an RPC service that other members of the cluster may call, with the access rules of its methods.
+ */
 export function peerApi<S extends DescService>(
   service: S,
   { methods, recorded = {} }: Pick<PeerApi<S>, "methods"> & Partial<Pick<PeerApi<S>, "recorded">>,

@@ -30,8 +30,9 @@ export function nearest<T extends { path: string }>(path: string, directories: r
 }
 
 /**
- * Applies {@linkcode withManagedMounts} to a service. Global services are left unchanged, because they use
- * different directories on each node.
+ * Replaces a service's bind mounts of managed directories with mounts of their volumes; see {@linkcode
+ * withManagedMounts}. Global services are left unchanged, because they use different directories on each
+ * node.
  */
 export function withDirectoryVolumes(service: Service, directories: ManagedDirectoryList): Service {
   const template = withManagedMounts(service.template!, service.isGlobal ? [] : directories);

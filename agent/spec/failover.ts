@@ -61,7 +61,10 @@ export type FailoverBlocker =
   | { reason: "writes-share"; share: string }
   /** The workload's volumes are not mirrored. Only `node lost` can restore their backups. */
   | { reason: "no-mirror" }
-  /** The workload belongs to no application, and the agents run without `--respawn-on-node-failure`. */
+  /**
+   * The workload does not fail over, because it belongs to no application and the agents run without
+   * `--respawn-on-node-failure`.
+   */
   | { reason: "respawn-off" }
   /**
    * The node's agent was stopped on purpose, so the workload may still be running there. Without a mirrored

@@ -21,7 +21,10 @@ export function writeSameShare(a: Mounting, b: Mounting): boolean {
   return exclusiveShares(a).some((share) => exclusiveShares(b).includes(share));
 }
 
-/** Whether a workload is a replica that writes to a share, and whose slot could be started on another node. */
+/**
+ * Whether a workload is a replica that writes to a network share, and that could be replaced by a replica on
+ * another node.
+ */
 export function isMovableWriter(request: Pick<VmSpawnRequest, "mounts" | "replica">): boolean {
   return request.replica?.isGlobal === false && exclusiveShares(request).length > 0;
 }

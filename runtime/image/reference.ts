@@ -131,7 +131,7 @@ export function parseRegistry(text: string): string {
     const { registry, repository } = parseReference(`${host}/any/image`);
     if (repository === "any/image") return registry;
   } catch {
-    // The error of `parseReference` mentions an image, so the error below replaces it.
+    // Ignore the parser's error, because it speaks of an image. The error below speaks of the registry.
   }
   throw new RuntimeError(
     "invalid",

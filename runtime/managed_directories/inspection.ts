@@ -50,7 +50,7 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   }
   if (original !== undefined) {
     using _lock = await store.lock(id);
-    if (!await exists(original)) return; // If the old directory is gone, the conversion to a managed directory was undone, which moved it back.
+    if (!await exists(original)) return; // The old directory is gone if its conversion to a managed directory was undone, which moves it back to its original path.
     await evictShells(original).catch((error) =>
       log.warn("cannot block access to the old directory that a managed directory has replaced", {
         path,

@@ -39,7 +39,7 @@ export const METADATA_NETWORKS: Readonly<Record<"ipv4" | "ipv6", readonly string
     "168.63.129.16",
     // Alibaba: https://docs.cloud-init.io/en/latest/reference/datasources/aliyun.html
     "100.100.100.200",
-    // Oracle Cloud Classic.
+    // The metadata service of Oracle Cloud Classic.
     "192.0.0.192",
   ],
   // OpenStack's fe80::a9fe:a9fe needs no entry, because link-local addresses are not routed.

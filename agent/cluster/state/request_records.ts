@@ -212,8 +212,8 @@ export class RequestRecords implements StoredRequests {
   }
 
   /**
-   * Returns the records to write so that the spawn requests of this node's workloads are stored, as values by
-   * key. `present` contains the existing records that are kept, by workload id.
+   * Returns the cluster records that must be written to store the spawn requests of this node's workloads, as
+   * a map from key to value. `present` has the records that already exist and are kept, by workload id.
    */
   #changes(
     wanted: readonly WorkloadState[],

@@ -43,7 +43,7 @@ export interface SubnetsOptions {
   nodeId: string;
   own: OwnSubnet;
   records: SubnetRecords;
-  /** Reports whether the cluster has enrolment. */
+  /** Reports whether nodes must be enrolled to be members of this cluster. */
   isEnforced: () => boolean;
   /** Restarts the workloads and the agent. */
   restart: () => void;

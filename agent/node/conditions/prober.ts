@@ -42,8 +42,8 @@ export interface Probe {
 interface Wait {
   totalMs: number;
   /**
-   * How long the probe has been waiting to pass, in milliseconds. Time in which the component was busy rather
-   * than idle counts only by a fraction, so that a slow component gets longer.
+   * How long the probe has been waiting to pass, in milliseconds. While the probed component is busy, only a
+   * fraction of the time counts, so that a slow component has longer to respond than a hanging one.
    */
   weightedMs: number;
   /** Error message of the latest failed attempt. */

@@ -142,9 +142,9 @@ export function historyForPeers(
         .filter(({ startedAtMs, endedAtMs }) =>
           worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
         );
-      // The response lists the periods during which this node has observed the cluster. Each lasts until the
-      // next one begins. Add a final period without observations that starts now, so that the last real
-      // period does not seem to extend into the future.
+      // The response lists the periods during which this node has observed the cluster, each by its start
+      // time only. Append an entry that marks the time from now on as unobserved. Without it, the last period
+      // would seem to extend into the future.
       yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       const events = (await store.events((atMs) => isBetterCovered(atMs + offsetMs, { mine, theirs }))).map((
         event,

@@ -267,9 +267,10 @@ export class Purge {
 }
 
 /**
- * Returns an application's record without the settings that a new deployment would inherit. It keeps the flag
- * that bars clients with API tokens from deploying under this name, if root has allowed host paths for the
- * application. Those paths stay allowed on their nodes.
+ * Returns an application's record without the settings that a new deployment would inherit.
+ *
+ * If root has allowed host paths for the application, the result still bars clients with API tokens from
+ * deploying under this name, because the nodes continue to allow those paths.
  */
 function withoutDeployment(stored: AppFolders): AppFolders {
   return {

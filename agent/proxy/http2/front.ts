@@ -114,8 +114,9 @@ export class Http2Front implements Connection, Watched {
       return passthrough ?? new Http2Connection(conn, source, { context, client, isGreeted: true });
     } catch (error) {
       if (!(error instanceof HttpError)) throw error;
-      // If the first request fails, later requests on this connection for HTTP/2 workloads get the same
-      // error. That does not apply to status 400, because a malformed host concerns only the one request.
+      // The connection's first request has failed. Give the same error to later requests on this connection
+      // that are for HTTP/2 workloads. Status 400 is an exception, because a malformed host name affects only
+      // the request that has it.
       const refusal = error.status === 400
         ? undefined
         : new HttpError(error.status, error.message, { retryAfterSeconds: error.retryAfterSeconds });

@@ -35,7 +35,7 @@ export class SleepingInWorkers implements SleepingWorkloads {
     this.#sleeping.get(address)?.();
   }
 
-  /** Sends the addresses of all sleeping workloads to a new worker. */
+  /** Tells a new proxy worker to hold the requests for all workloads that are currently sleeping. */
   async restore({ remote }: WorkerHandle): Promise<void> {
     await Promise.all(Array.from(this.#sleeping.keys(), (address) => remote.hold(address)));
   }

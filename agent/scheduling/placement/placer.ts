@@ -228,8 +228,8 @@ export class Placer {
     request: VmSpawnRequest,
     options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId" | "dataFrom">,
   ): Promise<Eligibility> {
-    // Do not restrict the eligible nodes to the application's usual node (its home node). That node may have
-    // capacity for each replica alone, but not for all together.
+    // Consider all nodes, and not only the application's usual node (its home node). The home node may have
+    // capacity for each replica alone, but not for all replicas together.
     const { nodes, reason } = await this.#candidates(request, { ...options, ignoresHomeNode: true });
     const round = await this.#round(request, { ...options, nodes });
     return {

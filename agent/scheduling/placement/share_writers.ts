@@ -24,7 +24,10 @@ import { MAX_ASKED_NODES } from "./eviction.ts";
 
 /** Timeout of one call to a member, and the pause before the next call, in milliseconds. */
 const [ANSWER_MS, ASK_AGAIN_MS] = [4_000, 500];
-/** How long a start waits for a member that counts as live but does not respond, in milliseconds. */
+/**
+ * How long the start of a replica that writes to a network share waits for a member that counts as live but
+ * does not respond, in milliseconds.
+ */
 const SILENCE_MS = 30_000;
 
 export interface ClusterShareWritersOptions {

@@ -121,9 +121,8 @@ export class Takeovers {
   }
 
   /**
-   * Lets a better prepared mirror take over first, by throwing `precondition` for up to {@linkcode DEFER_MS}.
-   * This happens if this node would have to compare its copy with that mirror's, while that mirror could take
-   * over at once.
+   * Delays this node's takeover of a volume if its copy may lack the latest writes, and another mirror has
+   * them. Throws `precondition` for up to {@linkcode DEFER_MS}, so that the other mirror can take over first.
    */
   async #deferIfInterrupted(value: Register): Promise<void> {
     const readier = await findReadierMirror(this.#context, value);

@@ -436,8 +436,8 @@ export class VolumeMount {
       return { state, drop: { epoch: this.value.epoch, kept } };
     }
     const retriesAll = needsBackEnd && kept?.length === 0 && this.#needsVerdict;
-    // Update which mirrors receive the volume's writes. With `retriesAll`, reconnect to all mirrors instead
-    // of dropping the last ones. They may be silent only because an earlier change failed halfway and left
+    // Update which mirrors receive the volume's writes. If no mirror responds and `retriesAll` is set,
+    // reconnect to all of them instead of dropping them. An earlier change may have failed halfway, and left
     // their NBD exports closed.
     if (kept !== undefined || needsBackEnd) {
       await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
@@ -466,8 +466,8 @@ export class VolumeMount {
   }
 
   /**
-   * Whether this node must ask a witness before it continues without any mirror of the volume. That is the
-   * case if a mirror could take over as the primary.
+   * Whether this node must ask another node (a witness) for permission before it serves the volume without
+   * any mirror. Permission is needed if a mirror could meanwhile take over as the primary.
    */
   get #needsVerdict(): boolean {
     return witnessesOf(this.value).length > 0 &&

@@ -122,7 +122,10 @@ export async function startServiceJob(
   return job;
 }
 
-/** Builds and sends the images of a job, and seeds any volumes that {@linkcode provide} did not create. */
+/**
+ * Builds a job's images and sends them to the cluster. Also copies the initial data into the job's volumes
+ * that do not have it yet.
+ */
 async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interrupt }): Promise<void> {
   const { project, project: { application }, services, options, io } = job;
   const builds = buildsOf(services, project);

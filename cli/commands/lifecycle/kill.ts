@@ -47,7 +47,8 @@ async function asReplicas(targets: Targets): Promise<Targets> {
       const name of services.length === 0 ? [application] : services.map((each) => `${application}/${each}`)
     ) {
       const { workloads } = await expandNames(targets.api, [name]);
-      // If a name has no replicas, pass the name itself to the agent, so that the agent reports the error.
+      // If an application or service has no replicas, pass its name to the agent anyway, so that the agent
+      // reports the error.
       ids.push(...workloads.length === 0 ? [name] : workloads.map(({ id }) => id));
     }
   }

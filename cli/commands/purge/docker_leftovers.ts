@@ -25,7 +25,10 @@ export interface DockerLeftovers {
   /** The containers and volumes to delete. */
   containers: { id: string; name: string }[];
   volumes: { name: string; sizeBytes: number }[];
-  /** The containers and volumes that stay, such as `volume site_data`, each with the reason. */
+  /**
+   * The Docker containers and volumes that the purge does not delete, such as `volume site_data`, each with
+   * the reason.
+   */
   kept: { what: string; reason: string }[];
 }
 

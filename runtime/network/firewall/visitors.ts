@@ -18,7 +18,7 @@ const PUBLIC_ADDRESS = "93.104.99.1";
 /** Maximum prefix length of a network that still has addresses for other machines, in bits. */
 const MAX_LAN_PREFIX = 30;
 
-/** An IPv4 client on another machine. */
+/** A sample IPv4 client on another machine, used to test whether the firewall rules would let it connect. */
 export interface Visitor {
   origin: keyof typeof VISITOR_NEEDS;
   address: string;

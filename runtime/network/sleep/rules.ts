@@ -82,8 +82,9 @@ export class SleepRules {
   }
 
   /**
-   * Replaces the nft table that holds connections. `gates` are for workloads that can sleep, and `waits` for
-   * temporarily unavailable services. If both are empty, removes the table.
+   * Replaces the nft table that makes new connections wait until their target is ready. `gates` are for
+   * workloads that can sleep, and `waits` for temporarily unavailable services. If both are empty, removes
+   * the table.
    */
   set(gates: readonly Gate[], waits: readonly ActiveWait[]): Promise<void> {
     if (gates.length + waits.length === 0) return this.#table.set([]);

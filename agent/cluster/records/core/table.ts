@@ -20,7 +20,10 @@ export type TableEntry =
   | { kind: "lost"; lost: LostRecord }
   /** Removes a record without a tombstone. */
   | { kind: "forgotten"; key: string }
-  /** The persisted values of {@linkcode RecordTable.hasSynced} and {@linkcode RecordTable.counter}. */
+  /**
+   * Saves whether this node has synced its records with another member ({@linkcode RecordTable.hasSynced}),
+   * and the counter for record versions ({@linkcode RecordTable.counter}).
+   */
   | { kind: "progress"; hasSynced: boolean; counter: number };
 
 /** All records of this node, with digests for the comparison with other members. */

@@ -140,7 +140,10 @@ export class Tombstones {
     return JSON.stringify({ version: 1, tombstones: rows, away: [...this.#away] });
   }
 
-  /** Loads the result of {@linkcode serialise}. Throws `Error` if it is invalid. */
+  /**
+   * Loads the tombstones of stopped workloads from the text that {@linkcode serialise} returned. Throws
+   * `Error` if the text is invalid.
+   */
   load(text: string, wallMs: number): void {
     try {
       const { version, tombstones, away } = JSON.parse(text);

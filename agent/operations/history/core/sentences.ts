@@ -54,7 +54,10 @@ function causeOf(part: StoredIncident): string {
   return isAboutNode(part) || part.kind === "failed-update" ? common : topicOf(part);
 }
 
-/** All incidents that are described together, and the current time in milliseconds since the Unix epoch. */
+/**
+ * Input for describing an incident in words: all stored incidents, and the current time in milliseconds since
+ * the Unix epoch.
+ */
 interface Context {
   stored: readonly StoredIncident[];
   nowMs: number;

@@ -63,7 +63,10 @@ export class HostDirectories {
     });
   }
 
-  /** Implements `AppService.ReservePaths`. */
+  /**
+   * Records whether root is about to grant host paths to the application `name`, so that clients with an API
+   * token cannot gain access to them. Implements `AppService.ReservePaths`.
+   */
   async reservePaths(
     name: string,
     { isReserved, ...options }: ChangeOptions & { isReserved: boolean },

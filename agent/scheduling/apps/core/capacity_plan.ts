@@ -143,8 +143,8 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
 }
 
 /**
- * Returns the resources to reserve for a new replica. If it runs to completion before other replicas start,
- * subtracts their CPU and memory, because they never run at the same time.
+ * Returns the resources to reserve for a new replica. If other replicas start only after this one has
+ * completed, they reuse its CPU and memory, so their needs are subtracted from the result.
  */
 function lastingNeeds({ service: { name }, needs }: NewReplica, all: readonly NewReplica[]): Usage {
   const heirs = all.filter(({ service }) =>

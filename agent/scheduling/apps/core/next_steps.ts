@@ -329,9 +329,9 @@ function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: 
 }
 
 /**
- * Finds replicas whose network namespace another replica should join, but that run on a different node than
- * that replica, for example after a failover. Returns their ids. They must be replaced, so that their
- * replacements start on the joining replica's node, which has its data.
+ * A replica that shares another replica's network namespace must run on the same node as that namespace's
+ * owner. A failover can separate the two. Returns the ids of such separated owners. They must be replaced on
+ * the node of the sharing replica, which stays with its data.
  */
 function separatedNetworkOwners(
   { instances, memory, nowMs }: Situation,

@@ -97,7 +97,10 @@ export class RestartWatch {
   /** The generation of the replica that is serving, and since when it has been serving. */
   #serving: { generation: bigint; sinceMs: number } | undefined;
 
-  /** `generation` is the replica's generation before the restart. */
+  /**
+   * `generation` is the replica's instance number before the restart, which tells the old instance from the
+   * new one.
+   */
   constructor(options: { generation: bigint; takesOver?: boolean; beganMs: number }) {
     this.#options = options;
   }

@@ -39,8 +39,9 @@ export interface PlacementView {
   /** The candidate nodes. The order is the same for all volumes that fail over together. */
   candidates: readonly Candidate[];
   /**
-   * Ids of the copies that can never be used again. Either their node was revoked or has lost the file, or
-   * they are out of sync and must not be overwritten because they may differ through damage (disputed).
+   * Ids of the volume copies that can never be used again. A copy is unusable if its node was revoked or has
+   * lost the file. It is also unusable if it is out of sync and must not be overwritten, because it may be
+   * the only undamaged copy.
    */
   gone: readonly string[];
   /** Ids of the copies that have failed to resync for a long time. */

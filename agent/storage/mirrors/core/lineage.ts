@@ -90,8 +90,8 @@ export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Regis
   const [highest] = (recent.length > 0 ? recent : complete)
     .filter(({ stamp }) => !hasDiverged(stamp, value))
     .sort((a, b) => counterOf(b.stamp) - counterOf(a.stamp));
-  // Two copies can have the same version stamp although one lacks the writes made after the stamp was
-  // written. So prefer a copy that provably has all writes.
+  // Prefer a copy that provably has all writes. Comparing version stamps is not enough: a stamp is updated
+  // only from time to time, so two copies with the same stamp can differ in the writes made since.
   return recent.find((copy) => hasAllWrites(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
     highest ?? complete.at(0);
 }

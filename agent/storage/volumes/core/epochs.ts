@@ -104,8 +104,8 @@ export function historyTimes(
 }
 
 /**
- * Returns a restore history with each time that is a key of `corrected` replaced by its value. The
- * corrections must preserve the order of all times.
+ * Returns a volume's history of restores with corrected timestamps. `corrected` maps each wrong timestamp to
+ * its replacement. The replacements must preserve the order of all timestamps.
  */
 export function redateHistory(history: Rewind, corrected: ReadonlyMap<number, number>): Rewind {
   const redate = (atMs: number) => corrected.get(atMs) ?? atMs;

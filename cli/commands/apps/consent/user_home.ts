@@ -109,8 +109,8 @@ export async function rememberUserHome({ project, io }: Pick<Deployment, "projec
 async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Promise<HomeHistory> {
   const application = project.application.name;
   if (!isRootOnNode({ options, io })) {
-    // Use only what this machine remembers of earlier deployments, because another machine's home directory
-    // would not apply here.
+    // Decide what `~` means only from the deployments that were made on this machine. The cluster may have
+    // recorded the home directory of another machine, which would be wrong here.
     const isKnown = (await readConsent(project, io)).allowed.length > 0;
     const remembered = rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
     return { home: remembered && existsSync(remembered) ? remembered : undefined, paths: [] };

@@ -34,8 +34,9 @@ function inclusionProblem(
 }
 
 /**
- * Returns an error if a service with mirrors or backups would write to an unprotected host path on another
- * machine. A path that is already in use is reported only if this command has `--copies` or `--backup`.
+ * For a deployment from another machine, returns an error if a service that has mirrors or backups would
+ * write to a host path that gets neither. If the path is already in use, returns the error only if the
+ * command has `--copies` or `--backup`.
  */
 function remoteProblem(row: PathRow, { facts, known, options }: Checked): string | undefined {
   const { kind, path, mounts } = row;

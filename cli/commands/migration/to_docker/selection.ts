@@ -240,8 +240,8 @@ async function nameInDocker(selected: SelectedProject, byDefault: string | undef
     projects: projectsOf((await localEngine(io)).docker),
     folders: projectDirectories(selected),
   }).map(({ name }) => name);
-  // If the project was migrated on another machine, its former name shows only in the names of the volumes
-  // that were copied from Docker.
+  // Derive the Docker project's former name from the names of the volumes that were copied from Docker. If
+  // the project was migrated on another machine, these names are the only source.
   const former = inventory.flatMap(({ name, dockerVolume }) => {
     const suffix = name.slice(application.length);
     const isPrefixed = name.startsWith(`${application}_`) && dockerVolume.endsWith(suffix);
