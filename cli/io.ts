@@ -117,7 +117,10 @@ export function denoIo(): Io {
   };
 }
 
-/** Adds {@linkcode Io.status} to the streams of a terminal. Binary output, such as an archive, leaves the status in place. */
+/**
+ * Wraps a terminal's output streams to support a temporary status display, such as progress lines ({@linkcode
+ * Io.status}). Text output erases the status first. Binary output, such as an archive, does not.
+ */
 export function withStatus(
   { out, err }: Pick<Io, "out" | "err">,
 ): Required<Pick<Io, "out" | "err" | "status">> {

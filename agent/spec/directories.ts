@@ -30,7 +30,10 @@ export function writtenDirectories({ mounts }: Mounting): string[] {
   return pinnedDirectories({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
 }
 
-/** Like {@linkcode writtenDirectories}, but excludes sockets and other system paths. */
+/**
+ * Returns the host directories in which a workload may store data. These are its {@linkcode
+ * writtenDirectories} without sockets and other system paths.
+ */
 export function dataPaths(request: Mounting): string[] {
   return writtenDirectories(request).filter((path) => !belongsToNode(path));
 }

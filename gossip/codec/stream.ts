@@ -198,8 +198,8 @@ function frameHead(length: number): Uint8Array {
 }
 
 /**
- * Checks incrementally whether the received part of a plaintext stream contains a complete message. Each check resumes where the
- * previous one stopped, so that the total work is linear for any chunk size.
+ * Checks incrementally whether the bytes received so far on an unencrypted stream contain a complete message.
+ * Each check resumes where the previous one stopped, so that the total work is linear for any chunk size.
  */
 class StreamScan {
   readonly #reader = new MsgpackReader();

@@ -44,7 +44,9 @@ const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
  */
 const [SPARE_FILES, SPARE_FILE_BYTES] = [8, 32 << 10];
 
-/** Result of {@linkcode OwnDisks.open}. */
+/**
+ * The separate file system of a container that has a disk limit, as returned by {@linkcode OwnDisks.open}.
+ */
 export interface OwnDisk {
   /** Mounts of the container's root file system, to be used instead of the snapshot's mounts. */
   mounts: Mount[];

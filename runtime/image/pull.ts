@@ -388,7 +388,8 @@ class ImageSource {
     const { reference: { name }, signal } = this.#image;
     const chunks: BlobPart[] = [];
     const hash = createHash("sha256");
-    // The size is unknown, so the document is complete once its hash matches the digest.
+    // The manifest's size is unknown, so read up to the maximum size, and stop as soon as the hash of the
+    // received bytes matches the digest.
     const range = { offset: 0, endBytes: MAX_MANIFEST_BYTES, repository, signal };
     for await (const chunk of this.#members?.read(digest, range) ?? []) {
       chunks.push(chunk as Uint8Array<ArrayBuffer>);

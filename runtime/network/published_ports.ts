@@ -403,8 +403,8 @@ function needsLoop({ forwarded, forwardedIpv6 = [] }: PortRules): boolean {
 }
 
 /**
- * Removes the veth pair through which a subnet's node detours the first packets to published ports, if it
- * exists.
+ * Removes the veth pair through which this node sends the first packet of each connection to a published
+ * port, after the host firewall has accepted it. Does nothing if the pair does not exist.
  */
 async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
   await run({ program: "ip", args: ["link", "delete", portLoopNames(subnet).entry], timeoutMs: TIMEOUT_MS });

@@ -134,9 +134,9 @@ export class Revocation {
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);
-      // Re-sign the records that the revoked node has written since its records were re-signed above.
-      // Otherwise, members would drop these new records, and the older versions that they overwrote would be
-      // lost too.
+      // Sign the revoked node's records with this node's key once more, because it may have written new ones
+      // since the first pass above. Members drop records that a revoked node has signed, and the versions
+      // that those records replaced are already gone.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         isTrusted: () => retirement !== undefined,

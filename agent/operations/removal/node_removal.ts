@@ -20,8 +20,8 @@ const STALL_MS = 300_000;
 /** Minimum interval between progress reports during one wait, in milliseconds. */
 const REPORT_MS = 2_000;
 /**
- * How long this node keeps asking whether its membership has ended, after the call that should have ended it
- * was lost, in milliseconds.
+ * If the request to remove this node from the cluster gets no response, the node keeps asking whether it was
+ * removed for this many milliseconds.
  */
 const CONFIRM_MS = 30_000;
 /**

@@ -326,8 +326,9 @@ export class HopConnection implements Connection, Watched {
   #take(stream: MuxStream): boolean {
     const { streams, client, context: { counters } } = this.options;
     const occupant = new PooledConnection(counters);
-    // Count the stream against the other node in the fair-share pool for now, because the real client and the
-    // workload are known only from the first request.
+    // Take a slot in the pool of streams, which is shared fairly among clients. For now, count the forwarding
+    // node as the client, because the real client and the workload are unknown until the first request
+    // arrives.
     const slot = occupant.slot = streams.take({ client: client.hop!.node, workload: "" }, occupant);
     if (slot === undefined) {
       counters.hopsRefused++;

@@ -88,8 +88,9 @@ export class ProxyHost {
    */
   ping(isAlone: boolean | undefined): void {
     this.#isAlone = isAlone ?? this.#isAlone;
-    // The proxy exits some time after it has last heard from an agent. Only a fully started agent resets that
-    // timeout, because an agent that crashes during every start delivers no new routes.
+    // Postpone the timeout after which a proxy without an agent exits. Do so only for a fully started agent,
+    // which knows `isAlone`. An agent that crashes during every start would otherwise keep the proxy running
+    // with outdated routes.
     if (isAlone !== undefined) this.#heardMs = performance.now();
     this.#flush();
   }

@@ -46,8 +46,8 @@ export class ProxyKeeper {
   readonly predecessors: Predecessors;
   #program!: ProxyProgram;
   /**
-   * Identifies this agent's build, network namespace and proxy options. A running process is adopted only if
-   * it has the same value.
+   * Identifies this agent's build, network namespace and proxy options. A proxy process that an earlier agent
+   * started is reused only if it has the same value.
    */
   #kind = "";
   readonly #hangMs: number;

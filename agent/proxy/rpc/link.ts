@@ -87,7 +87,10 @@ export class Link<Calls> {
     return reply.promise;
   }
 
-  /** Like {@linkcode call}, but closes the link if the other side does not reply in time. */
+  /**
+   * Calls a method on the other side of the link, and returns the reply. Closes the link if the reply does
+   * not arrive within `timeout`.
+   */
   callWithin<Name extends keyof Calls & string>(
     timeout: ReplyTimeout,
     method: Name,

@@ -10,8 +10,8 @@ import { closeQuietly } from "../io/conn.ts";
  */
 const MAX_CUTS = 6;
 /**
- * Maximum pause before the relay forwards a piece of data, in milliseconds. It is twice as long as the proxy
- * waits for a client's first bytes.
+ * Maximum pause before this test relay forwards a piece of data, in milliseconds. It is twice the time for
+ * which the proxy waits for a client's first bytes.
  */
 const MAX_PAUSE_MS = 40;
 

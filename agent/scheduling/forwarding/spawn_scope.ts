@@ -83,8 +83,9 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   rules(api.HttpRedirectSchema, all("free", "pattern location isPermanent")),
   rules(api.HttpPathsSchema, all("free", "path match")),
-  // A scoped token may freely set headers, cookies and CORS, because they affect only the service's own
-  // traffic. `parseRouteHeaders` already keeps all clients from setting the proxy's own headers.
+  // A token with a limited scope may set any HTTP headers, cookies and CORS rules on its routes, because they
+  // affect only the service's own traffic. `parseRouteHeaders` separately rejects the headers that are
+  // reserved for the proxy.
   rules(api.HttpHeaderSchema, all("free", "name value needsHttps")),
   rules(api.HttpCookieSchema, all("free", "name attributes")),
   rules(api.HttpCorsSchema, {

@@ -47,7 +47,8 @@ export interface Spread extends Disposable {
    */
   readonly isFollower: boolean;
   /**
-   * Returns how many other replicas are being placed with the same offers from nodes, and have no node yet.
+   * Returns how many other replicas of the service are being placed together with this one, and have not been
+   * assigned a node yet.
    */
   waiting(): number;
   /**

@@ -137,8 +137,9 @@ export async function backUpConsistently(
 }
 
 /**
- * Reads this node's volumes for one backup. All participating nodes pass the same synchronization barriers,
- * whatever kinds of volumes they have.
+ * Reads this node's volumes for one backup that may span several nodes. The nodes wait for each other between
+ * the steps of the backup. Each node takes part in every wait, whether its volumes are disk images or
+ * directories.
  */
 class Capture {
   readonly #images: readonly VolumeSource[];

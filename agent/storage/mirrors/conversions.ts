@@ -34,8 +34,8 @@ export class Conversions {
   readonly #sizing: Sizing;
   readonly #turn = new Semaphore(1);
   /**
-   * Number of running calls that stop the volume's workloads. These calls wait for workloads that are
-   * starting, so a start must not wait for them, or both would deadlock.
+   * Number of operations in progress that stop the volume's workloads. Such an operation waits for workloads
+   * that are starting, so a workload's start must not wait for the operation, or both would deadlock.
    */
   #interrupting = 0;
   /**

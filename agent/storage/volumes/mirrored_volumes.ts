@@ -72,7 +72,10 @@ export interface ImageRestores {
    * progress.
    */
   flush(name: string, signal: AbortSignal): Promise<void>;
-  /** Unmounts a reserved volume whose workloads have stopped. Throws rather than lose a write. */
+  /**
+   * Unmounts a volume that the caller has reserved, after its workloads have stopped. Throws if unmounting
+   * would lose writes.
+   */
   unmount(name: string): Promise<void>;
   /**
    * Moves a restored disk image from `dir` to the place of the volume copy `copy`, which the volume's

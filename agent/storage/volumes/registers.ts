@@ -178,8 +178,9 @@ export class Registers {
   }
 
   /**
-   * Reads a volume's replicated state like {@linkcode read}, but leaves a transaction in progress alone. The
-   * result may therefore be locked by that transaction.
+   * Reads a volume's replicated state from the nodes that vote on it. Unlike {@linkcode read}, does not
+   * finish a pending transaction on several volumes, so the returned state may still be locked by that
+   * transaction.
    */
   async peek(known: Register): Promise<Outcome> {
     const outcome = await this.#run(readRegister(known, randomId()));
@@ -267,9 +268,9 @@ export class Registers {
   }
 
   /**
-   * Returns the state from which a volume continues if a transaction has locked it and its voters are lost.
-   * That is the transaction's result if another volume's state proves that the transaction has committed.
-   * Returns undefined if a majority of the volume's voters is still reachable.
+   * Recovers the state of a volume that is locked by a transaction, after a majority of the nodes that vote
+   * on the volume was lost. Returns the transaction's result if another volume shows that the transaction has
+   * committed, and otherwise the last known state. Returns undefined if a majority is still reachable.
    */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);

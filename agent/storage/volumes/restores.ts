@@ -126,8 +126,9 @@ export class Restores {
           first.onNoSpace(reasonOf(error));
           return await this.recover(others, whenCopied);
         }
-        // Recover the remaining volumes recursively, before this volume's temporary directory is renamed into
-        // place. That way no volume exists until the data of all is complete.
+        // Recover the other volumes after this volume's data is restored, but before its temporary directory
+        // gets its final name. That way, none of the volumes appears until the data of all of them is
+        // complete.
         const whenRestored = () => this.recover(others, whenCopied);
         const volume = { workload, target, name, copy, createdAtMs };
         image = await createCopy(volume, { store, copies, content, mirroring, whenRestored });

@@ -62,8 +62,8 @@ export async function waitUntilSafeToReboot(
     const blockers = typeof view === "string" ? [view] : rebootBlockers(view);
     const nowMs = performance.now();
     if (typeof view !== "string" && blockers.length === 0) {
-      // Require that nothing blocks the reboot for some time, because detecting a failure or announcing a
-      // failback takes some seconds.
+      // Call the reboot safe only after nothing has blocked it for `STABLE_MS`. A new blocker, such as a node
+      // failure or a failback, takes some seconds to become visible.
       clearSinceMs ??= nowMs;
       if (nowMs - clearSinceMs >= STABLE_MS) return await conclude(safeLines(view), []);
     } else {

@@ -80,7 +80,8 @@ export const PROCESS_KEYS: KeyReaders = {
   },
   user(value, { project, template }) {
     const text = textOf(value);
-    // Unset variables in "${UID}:${GID}" leave empty parts.
+    // Accept an empty user or group, which results from unset variables in "${UID}:${GID}". An empty user
+    // means root, and an empty group is dropped.
     template.user = text.replace(/^:/, "0:").replace(/^([^:]+):$/, "$1");
     if (text.startsWith(":")) {
       project.notes.exposure(value, "the user is empty, so the service runs as root, as in Docker");

@@ -29,8 +29,8 @@ export class ExportBitmaps {
   readonly #context: CopyContext;
   readonly #daemon: Daemon;
   /**
-   * File that names the mirror's dirty bitmap which the primary has last confirmed as complete. A complete
-   * bitmap includes all writes that other copies may lack.
+   * Path of the file that stores the name of one of this mirror's dirty bitmaps: the latest that the volume's
+   * primary has confirmed to include all writes that other copies may lack.
    */
   readonly #record: string;
 

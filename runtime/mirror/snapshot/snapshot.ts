@@ -155,8 +155,9 @@ export class QemuSnapshot implements Snapshot {
   }
 
   /**
-   * Throws if the snapshot is broken. QEMU records a failure to save a block before it overwrites the block,
-   * so a successful probe proves that all earlier reads were correct.
+   * Throws if the snapshot may have returned wrong data. If QEMU fails to save a block's old content, it
+   * marks the snapshot as broken before it overwrites the block. A successful test read therefore proves that
+   * all earlier reads were correct.
    */
   async #check(): Promise<void> {
     await this.#disk.check();

@@ -87,8 +87,8 @@ export interface ObservedRollout {
   phase: string;
   problem: string;
   /**
-   * Whether the state of this rollout is old news, and so must not start an incident. That is so if it was
-   * recorded long before this node received it, or if it only repeats the failure of an earlier revision.
+   * Whether this rollout status is too old to open a new incident. True if it was recorded long before this
+   * node received it, or if it only repeats the failure of an earlier revision.
    */
   isOld: boolean;
   /** Whether replicas of the failed revision still receive requests. */

@@ -37,9 +37,8 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
   const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
   return statuses.flatMap((status): Finding[] => {
     const { name = "", used, problem, notAfterMs } = status;
-    // Check only the certificates of names that a workload uses. Also check a name that redirects to a used
-    // one, such as its `www.` form, but only if its renewal has reported a problem. If such a name no longer
-    // points to this cluster, its certificate may simply expire.
+    // Skip the certificates of domains that no workload uses, which may simply expire. The exception is a
+    // domain that redirects to a used one, such as its `www.` form, if its renewal has reported a problem.
     if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
     const endMs = Number(notAfterMs);
     const lifetimeMs = endMs - Number(status.notBeforeMs);

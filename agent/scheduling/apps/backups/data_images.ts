@@ -127,8 +127,9 @@ export class DataImages {
   }
 
   /**
-   * Records that a restore is about to bring back data that these images wrote. Returns a function that
-   * undoes the change. The caller must hold the application's lock.
+   * Before an application's data is restored from a backup, records which container images the services ran
+   * when that backup was made. Returns a function that undoes the change. The caller must hold the
+   * application's lock.
    */
   async noteRestore(application: string, images: readonly RunImage[]): Promise<() => Promise<void>> {
     const { versions } = this.#options;

@@ -96,7 +96,8 @@ export class ChangeApplier {
   }
 
   /**
-   * Checks that the nodes can run the revision, and adds the planned placement to the revision and to `plan`.
+   * Checks that the cluster's nodes can run a new revision of an application. Records in the revision and in
+   * `plan` on which nodes its replicas are to run.
    */
   async #place(
     { name, key, revision, changes, asked, directories, home }: Draft,

@@ -85,8 +85,9 @@ export function nextRevision(
     liveNodes: context.view.liveNodes(),
     newId,
   });
-  // Validate the services with `checkReleases` before checking the client's role. If both fail, an error
-  // about the role would suggest a remedy that does not fix the first problem.
+  // Check that a client with an API token mounts nothing beyond what root has deployed. Do this before
+  // checking the client's role. If both checks fail, the advice to use another role would not solve the
+  // problem.
   checkReleases(name, { ...next.author, store, releases });
   for (const release of releases) {
     const template = release.service!.template!;

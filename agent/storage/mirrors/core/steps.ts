@@ -275,10 +275,12 @@ export function promote({ from, to }: { from: string; to: string }): Update {
 }
 
 /**
- * Makes a mirror that is not in sync the volume's primary, for the command `node lost`. `stamp` is the
- * version of that mirror's data. As after a restore, the data loss is announced, the new primary waits for
- * the old primary's lease to expire, and all other copies are set aside. Rejected if the volume's epoch has
- * changed since `known` was read.
+ * Returns the update of a volume's replicated state that makes an out-of-sync mirror the primary, for the
+ * command `node lost`. `stamp` is the version of that mirror's data.
+ *
+ * As after a restore, the data loss is announced, the new primary waits for the old primary's lease to
+ * expire, and all other copies are set aside. The update is rejected if the volume's epoch has changed since
+ * `known` was read.
  */
 export function promoteOutdated(
   known: Register,

@@ -13,7 +13,10 @@ import { labelOf } from "./project.ts";
 
 /** Label of placeholder containers and networks. Its value is the application's name. */
 export const LABEL = "hypercore.moved";
-/** A label value that Compose 2 prints in its error message about a blocked network. */
+/**
+ * A hint for users who run `docker compose up` on a migrated project. It is stored as a label on the network
+ * that blocks the project, because Compose 2 prints that label's value in its error message.
+ */
 const HINT = "moved to Hypercore: use hypercore up, or hypercore down [--to-docker]";
 /** Timeout for `docker compose config`, in milliseconds. */
 const CONFIG_MS = 30_000;
