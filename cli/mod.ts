@@ -127,7 +127,8 @@ function refusalOf(message: string, command: CommandUnknownOpts): string | undef
   if (word !== undefined) return command.parent === null ? commandRefusal(word) : undefined;
   const flag = UNKNOWN_FLAG.exec(message)?.[1];
   if (flag === undefined) return undefined;
-  // Compose also accepts boolean flags in the form --flag=false.
+  // The flag exists, so it was rejected for having a value. Explain that, because Compose accepts boolean
+  // flags in the form --flag=false.
   if (command.options.some(({ long }) => long === flag)) {
     return `${flag} takes no value: give it alone, or leave it out`;
   }

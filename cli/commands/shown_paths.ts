@@ -28,8 +28,8 @@ const VOLUME = /(?<![\w.-])([a-z0-9-]+)\.[\w.-]+--node/g;
 const LOOKUP_MS = 2_000;
 
 /**
- * Returns overrides for the output functions of `io` that replace volume names with paths. Returns no
- * overrides for commands outside `COMMANDS`, or with `--json`.
+ * Returns replacements for the output functions of `io`. They print the path of a managed directory wherever
+ * the text has the name of its volume. Returns none for commands outside `COMMANDS`, or with `--json`.
  */
 export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
   const group = command.parent?.parent ? `${command.parent.name()} ` : "";

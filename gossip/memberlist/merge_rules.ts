@@ -410,7 +410,10 @@ export class MergeRules {
     }
   }
 
-  /** Refutes a message about this node by broadcasting a higher incarnation. */
+  /**
+   * Refutes a claim that this node is suspect or dead, by broadcasting an alive message with an incarnation
+   * number higher than `accused`.
+   */
   #refute(accused: number): void {
     const { self, awareness, counters } = this.#ctx;
     this.#restate(Math.min(MAX_INCARNATION, Math.max(self.incarnation, accused) + 1));

@@ -248,7 +248,7 @@ export class TaskNamespace implements AsyncDisposable {
       try {
         Deno.chownSync(`/proc/${pid}/fd/${output}`, owner, owner);
       } catch (error) {
-        // The process was killed, so the start of the task will fail.
+        // Ignore NotFound. It means that the process was killed, which the start of the task reports later.
         if (!(error instanceof Deno.errors.NotFound)) throw error;
       }
     }
@@ -261,7 +261,7 @@ export class TaskNamespace implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const mounted = this.#mounted;
     this.#mounted = undefined;
-    await mounted?.catch(() => {}); // only waits; `rootfs()` is what reports a failed mount
+    await mounted?.catch(() => {}); // wait for the mount to finish; `rootfs()` reports any failure
     (await this.#ids?.catch(() => undefined))?.[Symbol.dispose]();
     try {
       if (mounted !== undefined) this.#context.userNamespaces.release(this.#id);

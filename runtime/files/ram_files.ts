@@ -31,8 +31,9 @@ export class RamFiles {
   }
 
   /**
-   * Writes a container's files to memory and returns their mounts. `firstHostId` is the host uid and gid of the container's root;
-   * absent without a user namespace. Throws `invalid` for an owner that does not exist in the container.
+   * Writes a container's files to a file system in memory, and returns their mounts. `firstHostId` is the uid
+   * and gid that the container's root has on the host; it is absent if the container has no user namespace.
+   * Throws `invalid` if a file's owner does not exist in the container.
    */
   async mount(
     id: string,

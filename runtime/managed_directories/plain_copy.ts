@@ -318,8 +318,8 @@ export class PlainCopy implements Disposable {
     using old = calls.openOrCreate(aside);
     for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
       const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
-      // Entries such as `lost+found` belong to the destination's file system and are not replaced. If the
-      // volume has an entry with the same name, move it to the directory that keeps the replaced files.
+      // Never replace an entry such as `lost+found`, which belongs to the destination's file system. If the
+      // files copied from the volume include such an entry, set that one aside.
       if (DISK_ENTRIES.includes(name)) calls.rename(from, aside, { mayBeMissing: true });
       else this.#swap(from, { to, aside });
     }

@@ -381,8 +381,8 @@ export class PrimaryStack implements Primary, Disposable {
   async unmount(): Promise<boolean> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     await this.#resyncs.fail("the volume is being unmounted");
-    // Abort the flush if a mirror stalls. No mirror can be dropped during an unmount, so waiting would not
-    // help.
+    // Abort the flush if a mirror stalls. Waiting would not help, because a stalled mirror cannot be removed
+    // from the volume while it is being unmounted.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
       if (!watch.signal.aborted) throw cause;

@@ -16,8 +16,9 @@ import {
 } from "./stamp.ts";
 
 /**
- * The point in a volume's history at which a mirror's dirty bitmap starts. If the mirror's copy has this
- * size, and this version stamp or a later one, it differs from the primary's copy only in the dirty blocks.
+ * The state of a volume at the time when a mirror's dirty bitmap was started: its size and its version stamp,
+ * which says how recent the data is. A mirror with this size, and this stamp or a later one, differs from the
+ * primary only in the blocks that the bitmap marks.
  */
 interface Baseline {
   /**

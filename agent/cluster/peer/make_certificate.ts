@@ -58,7 +58,7 @@ export function makeCertificate(options: CertificateContent): Uint8Array {
   const algorithm = new AlgorithmIdentifier({ algorithm: OID.ecdsaWithSha256 });
   const name = nameOf(options.names[0]);
   const tbsCertificate = new TBSCertificate({
-    // Must stay v3: the TLS of Deno 2.9 does not fully support v1.
+    // The certificate must be X.509 v3, because Deno 2.9's TLS does not fully support v1.
     version: Version.v3,
     serialNumber: serialNumber(),
     signature: algorithm,

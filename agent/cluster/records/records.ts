@@ -100,7 +100,10 @@ export interface RecordStoreOptions {
   author: RecordAuthor;
   verify: VerifyRecord;
   keys: SealingKeys;
-  /** Reports whether the cluster has enrolment, so that only members may write. */
+  /**
+   * Reports whether nodes must be enrolled to join the cluster. If so, only enrolled members may write
+   * records.
+   */
   isEnforced: () => boolean;
   /** Returns the current time, in milliseconds since the Unix epoch. */
   nowMs: () => number;

@@ -34,7 +34,10 @@ export class CoreDriver implements Disposable {
     this.input((nowMs) => this.#core.tombstone(nowMs, stopped));
   }
 
-  /** Passes an input to the core and performs the resulting effects. Inputs that arrive in the meantime are queued. */
+  /**
+   * Passes an event to the cluster's state machine by calling `give`, and performs the effects that it
+   * returns. Events that arrive in the meantime are queued.
+   */
   input(give: (nowMs: number) => ClusterEffect[]): void {
     if (this.#isDisposed) return;
     this.#waiting.push(give);

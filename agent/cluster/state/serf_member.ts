@@ -184,7 +184,8 @@ export class SerfMember implements AsyncDisposable {
     for (const info of this.#serf.members()) {
       const member = clusterMember(info);
       const other = members.get(member.id);
-      // A renamed node is listed under both names until the old one is reaped.
+      // A renamed node appears in Serf's member list under both names for a while. Keep only the entry with
+      // the higher `rank`.
       if (other === undefined || rank(member) > rank(other)) members.set(member.id, member);
     }
     return this.#participants = members;

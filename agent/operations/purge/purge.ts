@@ -242,8 +242,8 @@ export class Purge {
       home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared, existingIds }),
       // While the application still has a home node (the node with its project directory), keep the record of
-      // its migration from Docker, and only mark it as purged. A home node without such a record would be
-      // mistaken for a migration made by version 0.4.0.
+      // its migration from Docker, and only mark it as purged. Otherwise the application would look as if
+      // version 0.4.0 had migrated it, because that version set a home node but wrote no such record.
       dockerMigration: hasDocker
         ? migration
         : hasHome && migration

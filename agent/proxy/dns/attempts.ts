@@ -7,8 +7,8 @@ export const NEXT_SERVER_MS = 1_000;
  */
 export const PATIENCE_MS = 4_000;
 /**
- * Minimum wait for a preferred name server that has been unresponsive for a long time, in milliseconds. The
- * server may merely have lost a single query.
+ * How long to wait for the preferred name server even if it has not responded for a long time, in
+ * milliseconds. Its silence may be due to a single lost query.
  */
 export const GRACE_MS = 100;
 /** Response codes after which the next name server is tried, as C libraries do: SERVFAIL, NOTIMP and REFUSED (RFC 1035 §4.1.1). */

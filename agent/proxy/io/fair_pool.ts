@@ -136,7 +136,10 @@ type Side = keyof PoolUser;
 const SIDES = ["client", "workload"] as const;
 const OTHER = { client: "workload", workload: "client" } as const;
 
-/** The pool slots of one client or one workload. */
+/**
+ * The slots that one client or one workload occupies in a pool of limited size, such as the proxy's
+ * connection limit.
+ */
 interface Holding {
   /**
    * The pool slots, oldest first. For a client, each slot maps to the workload that it is used for. For a

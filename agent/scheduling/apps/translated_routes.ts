@@ -21,7 +21,10 @@ import { httpPortsOf } from "../../spec/routing.ts";
 import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 
-/** Throws `precondition` if a deployment of `services` would drop translated routes of the services `before`. */
+/**
+ * Throws `precondition` if deploying `services` would drop HTTP routes that version 0.4.0 derived from the
+ * labels of the deployed services (`before`).
+ */
 export function requireTranslatedRoutes(
   services: readonly Service[],
   { before, action }: { before: readonly Service[]; action: string },

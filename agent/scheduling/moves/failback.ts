@@ -79,8 +79,8 @@ interface Return {
   awaited: string;
   move?: Promise<void>;
   /**
-   * Set if the move back to the home node has failed. It is the failback state of the group of services,
-   * updated with that failure.
+   * Set if moving the services back to their home node has failed. Holds their failback state, including that
+   * failure.
    */
   failed?: HomeGroup;
 }

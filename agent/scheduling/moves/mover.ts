@@ -102,8 +102,8 @@ export class Mover {
       const node = await this.#cluster.place(request, placing);
       changed = node.id;
       if (!node.tookOver) return yield* this.#replace(workload, node, options);
-      // The new node has taken the workload over, so the old instance has already stopped and will not
-      // restart. Report that step.
+      // The new node has already stopped the old instance for good, as part of taking over the workload. Only
+      // report the step "stopping".
       yield { id, step: "stopping", node: nodeName };
       yield { id, step: "started", node: node.name };
       const isStopped = await this.#cluster.evict(workload, {

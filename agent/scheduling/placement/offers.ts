@@ -194,7 +194,10 @@ export function withoutSecrets(request: VmSpawnRequest): VmSpawnRequest {
   return create(VmSpawnRequestSchema, { ...withoutCommands(request), env });
 }
 
-/** Shortens a request so that it fits into a gossip query. `isCut` is true if an omitted field could change the response. */
+/**
+ * Shortens a spawn request so that it fits into the gossip query that asks nodes whether they can run the
+ * workload. `isCut` is true if an omitted field could change their answers.
+ */
 function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut: boolean } {
   const bare = create(VmSpawnRequestSchema, { ...withoutCommands(request), env: [], policyJson: "" });
   if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_CAPACITY_BYTES) {

@@ -116,9 +116,10 @@ function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
 }
 
 /**
- * Returns, for each of an application's mounts, a record of where its data is. Starts with the stored
- * records. Adds a record for each mount that has none, but whose path is in a directory that was copied into
- * a volume ({@linkcode seededDirectories}). This applies to the mounts of a renamed service, for example.
+ * Returns, for each of an application's mounts, a record of where the mount's data is stored.
+ *
+ * A mount can lack a stored record, for example after its service was renamed. A record is then derived if
+ * the mount's path lies in a directory that was copied into a volume ({@linkcode seededDirectories}).
  */
 export function guardsOf(directories: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
   const seeded = seededDirectories(directories);

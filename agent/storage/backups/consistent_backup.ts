@@ -235,7 +235,7 @@ class Capture {
     const paused = async (limit: AbortSignal, resume?: ResumeEarly) => {
       using pause = new AbortScope([limit, signal, this.#snapshots?.broken]);
       const allPaused = this.#agreeOnTime();
-      allPaused.catch(() => {}); // awaited below
+      allPaused.catch(() => {}); // avoids an unhandled rejection; the promise is awaited below
       await this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal });
       if (mayRetry) {
         await inTime(allPaused, pause.signal);

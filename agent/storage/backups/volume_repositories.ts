@@ -350,7 +350,8 @@ export class VolumeRepositories {
     try {
       if (prunedAtMs !== 0n) {
         const snapshots = await Array.fromAsync(files.list("snapshots", signal));
-        // Do not prune while a snapshot file is missing. A mirror may bring it back, so its data must stay.
+        // Do not prune the repository while a backup's snapshot file is missing. Another copy of the
+        // repository may still supply that file, and pruning would delete the data that it refers to.
         if (!backups.every(({ snapshot }) => snapshots.some(({ name }) => name === snapshot))) return;
         // Delete the snapshots of interrupted backups, which are not in the catalog.
         for (const file of snapshots) {

@@ -488,9 +488,9 @@ export class VolumeCopies implements AsyncDisposable {
     const own = primaries.find((primary) => primary.nodeId === nodeId);
     if (own !== undefined && volume.copy === undefined) {
       const { copyId: id, generation, epoch } = records.get(own.id)!;
-      // Before its metadata was lost, this copy may have been released for a move to another node. Mark it as
-      // released, so that it is mounted only after a majority has confirmed that this node is still the
-      // volume's primary.
+      // The volume has lost its metadata, which may have said that it was released for a move to another
+      // node. Assume that it was, so that it is mounted only after a majority has confirmed that this node is
+      // still its primary.
       await store.mark(name, "released", true);
       return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
     }

@@ -98,7 +98,10 @@ function tagsText({ tags }: Member): string {
     .join(",");
 }
 
-/** Length after which a line is truncated. A subject and its remedy can both contain a long name. */
+/**
+ * Maximum length of an output line, in characters. It is generous, because a line can contain a long name
+ * twice: in the problem and in its remedy.
+ */
 const MAX_LINE = 600;
 
 type Options = ClientOptions & { json?: true };

@@ -48,9 +48,9 @@ export function findProjectFiles(
     home: environment.HOME || undefined,
     managed: managedDirectories(),
   });
-  // The Compose file was found in a parent directory. Record its absence from the starting directory as an
-  // input of the deployment, because anyone who can delete a file there can change which Compose file is
-  // used.
+  // If the Compose file was found in a parent directory, also record the Compose file's path in the starting
+  // directory as an input of the deployment. Anyone who can delete a file at that path can change which
+  // Compose file is used.
   if (files.length === 0 && directoryOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(directoryOf(found), [".env"]);

@@ -37,7 +37,10 @@ interface Options extends Exports {
  */
 export class MemoryChannel implements Channel, AsyncDisposable {
   readonly roundTripMs = 0;
-  /** Set by the primary when the resync has finished. */
+  /**
+   * Whether all blocks have been sent to the mirror. The simulated primary sets this at the end of the
+   * resync.
+   */
   hasResynced = false;
   readonly #link: PeerLink;
   readonly #options: Options;

@@ -34,8 +34,8 @@ export interface GroupLookup {
  */
 export class AddressGroups {
   /**
-   * The numbers that identify groups of addresses in the nft rules, as assigned by the last call of `lookup`.
-   * An address can be in several groups. The map at index N gives the number of each address's Nth group.
+   * The number of each address group in the nft rules, by address, as assigned by the last call of `lookup`.
+   * An address can be in several groups, so there are several maps: the Nth map has each address's Nth group.
    */
   #numbers: ReadonlyMap<string, string>[] = [];
   #lastNumber = 0;

@@ -5,7 +5,10 @@ import { subnetsOf, type TunnelPlan } from "./contract.ts";
 
 /** Routing protocol number that marks the agent's routes to other nodes; unassigned in linux/rtnetlink.h. */
 export const ROUTE_PROTOCOL = 104;
-/** Metrics of the agent's routes. They are high, so that no route of the machine's owner is replaced. */
+/**
+ * Routing metrics of the routes that the agent installs. They are high (low priority), so that they never
+ * replace a route that the machine's owner has set.
+ */
 const PEER_METRIC = 30_000, RESERVED_METRIC = 30_001;
 
 /** A route, as `ip -json route` lists it. */

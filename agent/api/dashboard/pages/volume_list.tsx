@@ -18,7 +18,8 @@ const MEASURE_MS = 300_000;
 /** Page that lists all volumes, each with its size and the age of the latest backup. */
 export function VolumeList({ cluster }: { cluster: Cluster }) {
   const nowMs = cluster.agentTime(Date.now());
-  // Node failures and changes to volume copies arrive as "note" events, so each new note refreshes the list.
+  // Reload the list of volumes after each new "note" event, because node failures and changes to volume
+  // copies are announced by such events.
   const noteMs = cluster.events.find(({ event }) => event.case === "note")?.atMs;
   const version = [cluster.workloads.size, cluster.nodes.size, noteMs, Math.floor(nowMs / REFRESH_MS)].join();
   const { value, problem } = useFetched((signal) => api.volumes.list({}, { signal }), version);

@@ -22,7 +22,8 @@ export interface AnswerInput {
 }
 
 /**
- * An answer in the summary of a check: a code for programs, and one or more complete sentences for people.
+ * An answer in the summary of `hypercore check`, to a question such as "Is everything running?". `state` is a
+ * code for programs, and `text` has complete sentences for people.
  */
 export interface Answer<State> {
   state: State;

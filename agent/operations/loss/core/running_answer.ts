@@ -100,8 +100,9 @@ function activityOf(workload: WorkloadInfo, knowledge: AnswerInput): Activity {
 function activityInOutage(workload: WorkloadInfo, { snapshot, outage }: AnswerInput): Activity | undefined {
   const { name, nodeId = "", request: { replica } } = workload;
   const life = snapshot.nodes.get(nodeId)?.life;
-  // The workload's state is unknown, and it may still be running. If its node has left, the containers
-  // outlive the stopped agent. If this node has no majority, this node may be the one that is cut off.
+  // Report the workload as "unseen" if it may still be running. That is so if its node's agent has stopped,
+  // because containers outlive the agent. It is also so if this node has no majority, because this node may
+  // be the one that is cut off.
   if (life === "left" || (life !== "live" && !isMajority(snapshot.headcount))) return "unseen";
   const outlook = outage?.workloads.find((each) =>
     each.application === replica?.application && each.name === (replica?.service ?? name)

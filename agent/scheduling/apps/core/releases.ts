@@ -183,7 +183,7 @@ export function withDependencies(services: readonly Service[], names: readonly s
 export function allDependencies(services: readonly Service[], name: string): Dependency[] {
   const names = new Set([name]);
   const found: Dependency[] = [];
-  // The iteration of a set also visits the items that are added during it.
+  // This loop also visits the names that its body adds to the set, which yields the indirect dependencies.
   for (const each of names) {
     for (const dependency of services.find((service) => service.name === each)?.dependsOn ?? []) {
       found.push(dependency);

@@ -177,8 +177,8 @@ export function requireInnerPaths(
 }
 
 /**
- * Throws `precondition` if a read-only path that had files in the last deploy is now empty, as it can be in a
- * fresh clone of the project.
+ * Throws `precondition` if a read-only mounted path is empty now, although the last deployment sent files
+ * from it. That can happen in a fresh clone of the project.
  */
 export function requireSentFiles({ services, sources, action }: Proposal, present: readonly Service[]): void {
   const isEmptyIn = (all: readonly Service[], { service, target }: MountKey) => {

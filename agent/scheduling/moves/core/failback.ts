@@ -92,9 +92,9 @@ export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): n
 }
 
 /**
- * Returns the failback record of a group of replicas and volumes, updated with a failed attempt. `before` is
- * the record from before that attempt, because the attempt may have briefly marked the group as being on its
- * home node.
+ * Returns the failback record of a group of replicas and volumes, after an attempt to move them to their home
+ * node has failed. `before` must be the record from before the attempt, because the attempt may have briefly
+ * marked the group as being at home.
  */
 export function afterFailedMove(before: HomeGroup, failure: string): HomeGroup {
   return { ...before, failures: before.failures + 1, failure };

@@ -124,7 +124,7 @@ function macOf(body: Buffer, { mac: { k, r } }: MasterKey): Uint8Array {
   return poly1305(body.subarray(NONCE_BYTES), Buffer.concat([Buffer.from(r, "base64"), pad]));
 }
 
-/** Returns a cipher that both encrypts and decrypts. */
+/** Returns an AES-256-CTR cipher. In counter mode, the same operation encrypts and decrypts. */
 function counterMode(nonce: Buffer, key: MasterKey) {
   return createCipheriv("aes-256-ctr", Buffer.from(key.encrypt, "base64"), nonce);
 }

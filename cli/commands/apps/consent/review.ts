@@ -173,8 +173,8 @@ async function mayHaveForgedName(
 ): Promise<boolean> {
   if (project.ownByDirectory.length === 0) return false;
   if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
-  // If the user has given consent in this directory before, the user knows the directory and its name. Stored
-  // consent for symbolic links does not prove that, because it is stored without asking.
+  // If the user has approved anything for this project directory before, the user knows the directory and its
+  // name, and need not be asked. Ignore entries for symbolic links, because they are stored without a prompt.
   if (stored.mounts.length > 0 || stored.allowed.some((key) => !/^(\[")?link /.test(key))) return false;
   const path = dirname(project.folder);
   const parent = { path, realPath: path, links: [] };

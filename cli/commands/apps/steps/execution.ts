@@ -118,8 +118,8 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
       io.err(formatLines([`warning: ${reasonOf(error)}; the rollback is retried in the background`]))
     );
     if (outcome === "serving") return await this.#keepChanges();
-    // Keep the copied data if the agent has not responded. The migration from Docker may then have succeeded,
-    // so that the data is in use.
+    // If the rollback failed with an error, the migration from Docker may have succeeded after all. Keep the
+    // data that was copied into volumes, because it may be in use.
     if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
     for (const each of this.attempts.toReversed()) {
       // Skip this application if this command never began to copy data into its volumes. Any stored consent

@@ -285,9 +285,10 @@ export class Rescheduler {
   }
 
   /**
-   * Returns when {@linkcode due} must next handle a workload whose node has failed. Until rescheduling is
-   * allowed, this is the time of the next check. After that, this node waits a fixed time for each
-   * higher-ranked node, so that those nodes can reschedule the workload first.
+   * Returns the time at which {@linkcode due} must next handle a workload whose node has failed.
+   *
+   * If rescheduling is not allowed yet, this is the time to check again. Otherwise, several nodes take turns
+   * to reschedule the workload, and this node waits `TAKEOVER_MS` for each node that is ahead of it.
    */
   #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
     const fromMs = Math.max(settledMs, allowedMs ?? 0);
@@ -356,8 +357,8 @@ interface Evacuation {
   dueMs: number;
   failures: number;
   /**
-   * Whether this entry exists only to retry a failover that may fail. The retry waits until the old node has
-   * removed its instance of the workload.
+   * Whether this rescheduling is only a fallback, in case a failover that is under way fails. It then waits
+   * until the old node has removed its instance of the workload.
    */
   isStandingBy: boolean;
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */

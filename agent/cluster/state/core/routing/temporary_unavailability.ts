@@ -247,7 +247,7 @@ export class TemporaryUnavailability {
 function isAboutToServe(state: WorkloadState): boolean {
   const { status, health, restartAtMs, changedAtMs } = state;
   if (status !== "backing-off") return status === "starting" || health === "starting";
-  // Clock skew does not affect this difference, because both times come from the clock of the instance's
-  // node.
+  // A delay of at most `BACKOFF_FIRST_MS` means that this is the first crash. Clock skew cannot distort the
+  // delay, because both times come from the instance's node.
   return !hasReason(state, "stopped-on-request") && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
 }
