@@ -79,7 +79,8 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
   const { server, inner } = options.tls === undefined
     ? clearServer(options, answer)
     : await tlsServer(options, { answer, tls: options.tls, stack });
-  // Replaces the server's own `maxConnections`, which refuses new connections without reporting them.
+  // Limit the number of connections with `connections`. The HTTP server's built-in `maxConnections` is not
+  // used, because it refuses connections without reporting them.
   server.on("connection", (socket: net.Socket) => connections.add(socket));
   await new Promise<void>((resolve, reject) => {
     server.once("error", (error: Error) => {

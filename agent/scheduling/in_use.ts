@@ -26,8 +26,8 @@ interface Users {
 export async function requiredImages({ core, schedules, apps }: Users): Promise<RequiredImages> {
   const current = new Set(schedules.list().flatMap(({ request }) => imagesOf(request).map(imageKey)));
   const history = new Set<string>();
-  // Keep the images of workloads on all nodes. If a workload's node fails, this node may have the only other
-  // copy of the image, even if it originally pulled it from that node.
+  // Keep the images of all workloads in the cluster, not only of those on this node. If a workload's node
+  // fails, this node may have the only remaining copy of the image.
   for (const { workload } of core.list()) {
     for (const { imageDigest } of workload.sourceRequest ? imagesOf(workload.sourceRequest) : []) {
       (hasEnded(workload) ? history : current).add(imageDigest);

@@ -106,9 +106,9 @@ export function memoryLimit(
 }
 
 /**
- * Returns the CPU that a node reserves for a workload, in thousandths of a vCPU. This is the limit in its
- * request. A workload without an explicit limit reserves nothing, even if it gets a default limit, so only
- * memory bounds the number of such workloads. The container of a Compose service also reserves nothing.
+ * Returns the CPU that a node reserves for a workload, in thousandths of a vCPU. This is the CPU limit in the
+ * workload's request. Nothing is reserved for a workload without an explicit limit, or for the container of a
+ * Compose service.
  */
 export function reservedMilliCpus(
   request: Pick<VmSpawnRequest, "cores" | "milliCpus" | "exceedsDefaults" | "runtime">,

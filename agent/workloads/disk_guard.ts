@@ -187,8 +187,9 @@ export class DiskGuard {
     const growth = used - (account.used ?? (used <= 2 * lost ? 0 : used));
     const rate = growth / Math.max(1, atMs - since.atMs);
     const origin = this.headroom >= 0 ? { free, used } : account.origin ?? { free, used };
-    // Blame a workload only if it has grown by a minimum amount. On a disk that another program has already
-    // filled, even one block would be a large share of the latest drop in free space.
+    // Blame a workload for filling the disk only if its disk usage has grown by a minimum amount. If another
+    // program has already filled the disk, even one written block would be a large share of the latest drop
+    // in free space.
     const minGrowth = MIN_GROWTH * this.#reserve;
     const isCause = growth >= minGrowth ||
       used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));

@@ -79,7 +79,10 @@ export class WorkloadManager implements AsyncDisposable {
     }
   }
 
-  /** Rejects with the reason if this node admits no workload at all, or none with `runtime`; see {@linkcode checkNode}. */
+  /**
+   * Checks whether this node currently admits any workloads, and workloads with `runtime` if that is given.
+   * Rejects with the reason if it does not. See {@linkcode checkNode}.
+   */
   checkNode(runtime?: Workload["spec"]["runtime"]): Promise<void> {
     return checkNode(this.#context, runtime);
   }

@@ -400,7 +400,7 @@ export class Supervisor {
 
   /** Returns the container of a failed restart if its process runs nevertheless, for example after a timeout. Otherwise throws `error`. */
   async #started({ id }: Workload, error: unknown): Promise<ContainerInfo> {
-    const container = await this.#context.options.engine.get(id).catch(() => undefined); // containerd may be unreachable
+    const container = await this.#context.options.engine.get(id).catch(() => undefined); // the call fails if containerd is unreachable
     if (container?.status === "running") return container;
     throw error;
   }

@@ -115,7 +115,10 @@ export async function resolveNames(given: readonly string[], lookup: Lookup): Pr
   return given.length === 0 ? [project.name] : services.map((service, i) => service ?? plain[i]);
 }
 
-/** Like {@linkcode resolveNames}, for a command that takes a single name. */
+/**
+ * Expands one name from the command line, for example a service of the current project to `APP/SERVICE`.
+ * Returns undefined if no name is given. See {@linkcode resolveNames}.
+ */
 export async function resolveName(given: string | undefined, lookup: Lookup): Promise<string | undefined> {
   return given === undefined ? undefined : (await resolveNames([given], lookup))[0];
 }

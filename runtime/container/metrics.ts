@@ -198,7 +198,7 @@ function unifiedUsage(path: string): CgroupUsage {
     cpuUserUs: valueOf(cpu, "user_usec"),
     cpuKernelUs: valueOf(cpu, "system_usec"),
     memoryBytes: Number(read("memory.current")),
-    memoryPeakBytes: Number(readOptional("memory.peak")) || undefined, // since Linux 5.19
+    memoryPeakBytes: Number(readOptional("memory.peak")) || undefined, // memory.peak needs Linux 5.19
     ioReadBytes: sumOf(disk, /\brbytes=(\d+)/g),
     ioWriteBytes: sumOf(disk, /\bwbytes=(\d+)/g),
     pids: Number(read("pids.current")),

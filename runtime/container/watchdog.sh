@@ -72,9 +72,9 @@ while [ -e "$1" ]; do
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
     case $id in "$managed_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
-    # Before acting on an expired deadline, read the deadline file and the heartbeat record again. Both can
-    # be overwritten in place (the deadline file only on a full disk), so a single read can return a mix of
-    # two versions.
+    # Before killing a container for an expired deadline, read the deadline file and the heartbeat record
+    # again. Both files may be overwritten in place, so the first read may have returned a mix of old and new
+    # content.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     case $id in "$managed_prefix"*) unmount_managed_directory "$id" "$3/mirrors/$copy" & continue ;; esac

@@ -247,7 +247,7 @@ class ConfinedProgram implements AsyncDisposable {
       this.#child.status,
       this.#errors,
       this.#child.stdout.locked ? undefined : this.#child.stdout.cancel(),
-      this.#child.stdin.locked ? undefined : this.#child.stdin.abort().catch(() => {}), // the process has exited
+      this.#child.stdin.locked ? undefined : this.#child.stdin.abort().catch(() => {}), // rejects if the process has already exited
     ]);
   }
 

@@ -101,8 +101,8 @@ export class Isolation {
   }
 
   /**
-   * Reports whether the table is unchanged and contains exactly these containers. Returns false before the first
-   * {@linkcode apply}.
+   * Reports whether the nft table in the kernel still has the rules that were applied, for exactly these
+   * containers. Returns false before the first {@linkcode apply}.
    */
   async isIntact(containers: readonly IsolatedContainer[], signal?: AbortSignal): Promise<boolean> {
     if (this.#rules === undefined) return false;

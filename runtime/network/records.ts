@@ -201,7 +201,8 @@ export async function readLeases(dir: string): Promise<Lease[]> {
 export async function removeEmptyLeases(dir: string, records: NetworkRecords): Promise<void> {
   const find = async () => (await readLeases(dir)).filter(({ id }) => /^\0*$/.test(id));
   if ((await find()).length === 0) return;
-  // Take host-local's lock. The plugin holds it while creating a lease, whose file is briefly empty.
+  // Take the lock of the CNI plugin host-local. The plugin holds it while it creates the file for an address
+  // lease, so that a file that is still empty for this reason is not deleted.
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
   await lock.lock(true);
   const used = new Set((await records.links()).map(({ address }) => address));

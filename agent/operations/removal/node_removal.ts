@@ -109,7 +109,8 @@ export class NodeRemoval {
           text: `the application of ${nameOf(each)} to record that this replica is stopped`,
         }))
     );
-    // Delete the stopped replicas first, because a group that contains a stopped replica cannot move.
+    // Delete the containers of stopped replicas first. Replicas that share volumes move together, and cannot
+    // move while one of them is stopped.
     for (const each of having("stopped")) {
       await manager.stop(each.id);
       yield `deleted the container of the stopped replica ${nameOf(each)}`;

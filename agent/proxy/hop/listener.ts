@@ -41,8 +41,8 @@ export interface HopListenerOptions {
 }
 
 /**
- * A node that has proved its membership, with the cluster keys ({@linkcode HopSettings.keys}) that this node
- * had when the handshake began.
+ * Another node that has proved its cluster membership on a connection. `keys` are the cluster keys that the
+ * local node had when the handshake began; see {@linkcode HopSettings.keys}.
  */
 interface Member extends HopPeer {
   keys: HopSettings["keys"];

@@ -343,8 +343,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Reports the open ports after a change. The firewall opens these ports to containers, so only ports that
-   * the agent has asked for are accepted from the proxy's list.
+   * Reports the ports on which the proxy process listens, if they have changed. The firewall opens these
+   * ports to containers, so any port that the agent has not asked the proxy to open is left out.
    */
   #reportPorts(): void {
     if (this.#resync === undefined || this.#ports.join() === this.#acceptedPorts) return;

@@ -271,7 +271,7 @@ export class Exchange {
       await sendBody(sink);
       this.#delivery = "streamed";
     } catch (error) {
-      if (sink.failed) return; // If the write has failed, the pending read of the response determines the outcome.
+      if (sink.failed) return; // If the write to the upstream has failed, do nothing. The upstream may have responded anyway, so the code that reads the response decides whether the request has failed.
       this.#clientError = error;
       connection.close();
     } finally {

@@ -54,7 +54,10 @@ export class AppChanges {
     return this.#deployer.deploy(...args);
   }
 
-  /** See {@linkcode Deployer.protection}. */
+  /**
+   * Returns the number of volume copies and the backup policy that the application's next deployment gets by
+   * default. See {@linkcode Deployer.protection}.
+   */
   protection(...args: Parameters<Deployer["protection"]>): ReturnType<Deployer["protection"]> {
     return this.#deployer.protection(...args);
   }
@@ -262,7 +265,10 @@ export class AppChanges {
   }
 }
 
-/** Returns the pull policy for a command that asks for the newest image. */
+/**
+ * Returns the pull policy for a command that asks for the newest image: "always", unless the service's own
+ * policy is "never".
+ */
 function updatePolicy({ pullPolicy }: Service): string {
   return pullPolicy === "never" ? pullPolicy : "always";
 }

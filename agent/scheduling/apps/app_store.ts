@@ -407,9 +407,9 @@ export class AppStore
     // If a revision cannot be read, do not cache the result. An encrypted revision may become readable later,
     // and nothing would then invalidate the cache.
     const isComplete = !current.includes(undefined);
-    // The serving revision's record may not have reached this node yet. Use the newest known revision in that
-    // case. Also add the revisions of replicas that still serve because a later deployment interrupted their
-    // rolling update.
+    // If the serving revision's record has not reached this node yet, use the newest known revision instead.
+    // The loop then adds the revisions of replicas that an interrupted rolling update has started, because
+    // those replicas still serve requests.
     current[0] ??= this.revision(name, this.summaries(name).at(0)?.key ?? "");
     for (const id of rollout?.phase === "done" ? [] : rollout?.addedIds ?? []) {
       const has = (revision?: AppRevision) =>

@@ -96,7 +96,10 @@ export class Evictions {
     await Promise.all([manager.syncRoutes(), discovery.settled()]);
   }
 
-  /** Returns the state of the local instance of a workload. See {@linkcode DuplicateStopGuard.presenceOf}. */
+  /**
+   * Returns the state of this node's instance of a workload, for another node that wants to stop its own
+   * duplicate instance. See {@linkcode DuplicateStopGuard.presenceOf}.
+   */
   presenceOf(id: string): Presence {
     return this.#stopGuard.presenceOf(id);
   }

@@ -75,7 +75,10 @@ export interface RoundOptions {
 export class Round {
   readonly offers = new Map<string, Offer | undefined>();
   readonly isAlone: boolean;
-  /** The limits to send with the start request to the node that {@linkcode next} returned last. */
+  /**
+   * The conditions under which the chosen node may start the workload, such as a maximum number of workloads.
+   * They are sent with the start request, and apply to the node that {@linkcode next} returned last.
+   */
   conditions: Pick<LocalStart, "siblings" | "maxWorkloads"> = {};
   readonly #spread: Spread | undefined;
   readonly #shared: SharedOffers;

@@ -180,8 +180,8 @@ export class Uniqueness {
     const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
     if (schedule !== undefined) return { id: `schedule ${schedule.id}`, isEnding: false, where: "" };
     const known = this.#owner(address);
-    // Report no conflict for a replica here. A replica's names, domains, volumes and ports belong to its
-    // application, which was checked above.
+    // There is no conflict if nothing uses the name, domain, volume or port, or if this workload itself does.
+    // If a replica uses it, it belongs to the replica's application, and applications were checked above.
     if (known === undefined || known.workload.id === id || known.workload.sourceRequest?.replica) {
       return undefined;
     }

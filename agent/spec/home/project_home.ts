@@ -69,7 +69,8 @@ export function homeProblem(directories: AppFolders, request: HomeRequest): stri
   if (request.isJob) return `${reason}, or first run "hypercore up" here`;
   const left = projectMounts(directories).find(({ service }) => kept.includes(service));
   if (left !== undefined) return `${reason}, or also deploy or remove its service "${left.service}"`;
-  // The same file id means that the project directory, or one of its parents, was renamed.
+  // Accept the new path if the directory there has the same file id as the stored project directory. It is
+  // then the same directory, and it or one of its parents was only renamed.
   if (isSameNode && home.fileId !== "" && from.fileId === home.fileId) return undefined;
   const changed = changedMounts(directories, { services, isDeployed });
   if (changed.length === 0) {

@@ -17,7 +17,10 @@ export const MAX_LOADED_IMAGES = 1_000;
 /** Record of an image that was loaded from an archive: its name, its digest, and the node on which it was loaded. */
 export type LoadedImage = Omit<ImageRecord, "$typeName">;
 
-/** A loaded image, and whether its name is quarantined. */
+/**
+ * An image that was loaded from an archive, and whether its name is blocked (quarantined) because a revoked
+ * node set it.
+ */
 export interface NamedImage extends LoadedImage {
   /** Whether a revoked node wrote the record. The name then cannot be used, but the image is kept for workloads that refer to its digest. */
   isQuarantined: boolean;

@@ -140,9 +140,9 @@ export class SpareImages {
       if (!requestedVolumes(request).some((name) => mirrored.has(name))) continue;
       if (!mayStartElsewhere(workload, true)) continue;
       const { imageRef, imageDigest: digest } = request;
-      // This node may have to start the image after a failover, so it needs the image's signatures too. Use a
-      // separate map key, because the same image may also be listed as a mere spare copy, which is downloaded
-      // without signatures.
+      // This node may have to start the image after a failover, so it must download the image's signatures as
+      // well. Give the map key a prefix, because the same image may have another entry as a backup copy for
+      // other nodes, which is downloaded without signatures.
       needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
       addMounted(needed, { request, nodeId });
     }

@@ -188,8 +188,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   async evictShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
-    // Only a replaced volume that is a plain directory needs this, because shells and other programs can keep
-    // using its files. A disk image's file system is shut down when it is unmounted.
+    // Skip a mirrored volume: its disk image was unmounted, so no program can use its files any more. Only
+    // the files of a plain directory stay accessible to shells and other programs after the volume is
+    // replaced.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
     await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch((error) =>
       this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {

@@ -6,7 +6,7 @@ import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 export type ProofKind =
   /** A run of the workload started. */
   | "start"
-  /** Periodic measurement of a running workload. */
+  /** A periodic measurement of the workload's resource use while it runs. */
   | "interval"
   /** The agent restarted and found the workload running. */
   | "resume"
@@ -83,7 +83,7 @@ export interface CheckpointBody {
   readonly prev: string;
   readonly from_seq: number;
   readonly to_seq: number;
-  /** Hash of the last removed proof. */
+  /** Hash of the last proof that was removed from the log and replaced by this checkpoint. */
   readonly through: string;
   /**
    * Combined hash of the removed proofs (see `foldHash`). A copy of these proofs can be verified against this

@@ -163,8 +163,8 @@ function declaredPathOf(
   const own = stored.filter((each) => each.service === service && each.target === target);
   const known = own.find((each) => each.realPath === realPath);
   if (known !== undefined || mount.home === "") return known;
-  // Release 0.4.0 did not store the mount paths as written in the Compose file. Fall back to the user's
-  // stored consent, which lists the paths outside the project.
+  // Release 0.4.0 did not store a mount's path as written in the Compose file, before symbolic links are
+  // resolved. Recover that path from the user's stored consent, which lists the paths outside the project.
   const allowed = allowedLinks(application, io).filter((each) => each.realPath === realPath);
   const isClear = new Set(allowed.map(({ path }) => path)).size === 1;
   return isClear ? { ...allowed[0], service, target, ownsFolder: false } : undefined;

@@ -100,9 +100,9 @@ class Planner {
     const directory = node && mount;
     const subject = directory ? `The managed directory ${directory.path}` : `The volume ${name}`;
     const lastUser = this.#lastUsers?.get(volume.id) ?? this.#application;
-    // Whether the volume was last mounted by another application that the cluster does not list as one of its
-    // users. The cluster lists only the users of managed directories, and applications that declare a volume
-    // as external.
+    // Whether a different application last mounted the volume without being listed as its user. That can
+    // happen because the cluster lists only the users of managed directories, and the applications that
+    // declare a volume as external.
     const hasUnrecordedUser = !directory && ![this.#application, ...volume.externalIn].includes(lastUser);
     if (!isPurgeable(volume)) {
       const reason = isOwned

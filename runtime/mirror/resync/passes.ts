@@ -14,7 +14,7 @@ import { incompleteStamp, type Stamp } from "../stamp.ts";
 import { findDifferences } from "./differences.ts";
 import { type OpenChannel, pacer, transfer } from "./transfer.ts";
 
-/** Options of a resync or comparison, including the primary's disk image. */
+/** Options for resyncing or comparing two copies of a volume, including the primary's disk image. */
 type Options = PassOptions & { image: BlockImage };
 
 /**

@@ -65,8 +65,8 @@ if [ "$vm_root" = disk ]; then
   mount -t ext4 /dev/vda /share/rootfs
 else
   mount -t virtiofs share /share
-  # The first access to each of these directories mounts it. They must stay mounted, because Debian's kernel
-  # 6.1.176 is otherwise unstable with virtiofs.
+  # Access each of these directories once, which makes virtiofs mount it. They must stay mounted, because
+  # Debian's kernel 6.1.176 is otherwise unstable with virtiofs.
   for folder in /share/rootfs /share/mounts/*; do test -d "$folder/." || true; done
   limit_cached_files &
 fi

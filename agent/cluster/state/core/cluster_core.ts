@@ -334,7 +334,10 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#context.absent.presume());
   }
 
-  /** Handles the result of the effect `ask-witness`. */
+  /**
+   * Handles the response of a witness, a node that was asked to confirm the failure of other nodes.
+   * `unreachable` lists the nodes that the witness cannot reach either.
+   */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
     // Ignore a witness (a node asked to confirm a failure) that itself counts as failed because its link
     // drops large packets. Its small response can pass such a link, and does not prove that the node works.

@@ -19,7 +19,10 @@ export function partialKey(revision: string, digest: string): string {
   return revisionKey(numberOf(revision), `part${digest}`);
 }
 
-/** Returns whether a revision key belongs to a partial revision; see {@linkcode partialKey}. */
+/**
+ * Returns whether a revision key belongs to a partial revision, which is the part of a revision that remains
+ * after its rollout has failed. See {@linkcode partialKey}.
+ */
 export function isPartial(key: string): boolean {
   return key.includes("-part");
 }

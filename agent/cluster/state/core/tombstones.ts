@@ -101,10 +101,12 @@ export class Tombstones {
   }
 
   /**
-   * Keeps a workload's tombstone for longer than usual, even if it is created only later. This is needed if a
-   * node with an instance of the workload was removed from the membership and may come back. Returns whether
-   * a tombstone exists now. This node stops publishing the tombstone, but publishes it again with a new time
-   * if the instance reappears.
+   * Keeps a workload's tombstone for longer than usual, because a node that had an instance of the workload
+   * was removed from the membership and may come back. This also applies to a tombstone that is created
+   * later.
+   *
+   * This node stops publishing the tombstone, and publishes it again if the instance reappears. Returns
+   * whether a tombstone exists now.
    */
   miss(id: string): boolean {
     this.expectReturn(id);

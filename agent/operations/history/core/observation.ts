@@ -115,7 +115,10 @@ export type Outcome =
   | `moved-${"none" | "mirror" | "backup"}`
   /** The replica was replaced by another replica, or by one of a different revision. */
   | "replaced"
-  /** The replica was stalled until its node failed. The node's failure is a separate incident. */
+  /**
+   * The replica hung, and then its node failed. This ends the replica's incident, because the node's failure
+   * is recorded as a separate incident.
+   */
   | "node-failed"
   /** The replica was stopped or removed. */
   | "removed"

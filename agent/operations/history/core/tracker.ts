@@ -208,8 +208,8 @@ function withFault(
 }
 
 /**
- * Returns the provisional incidents that are recorded when an update begins, in case it fails: one for the
- * update itself, and one for the outage of each service.
+ * Returns the incidents to record when an application's update begins: one for the update itself, and one for
+ * the outage of each service. They are provisional, and are recorded in case the update fails.
  */
 function beginUpdate(
   { subject, name, applicationIds, services, rollout }: Observation,

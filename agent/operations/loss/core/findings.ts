@@ -172,8 +172,8 @@ function downOf(
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
     .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
-  // A workload with mirrored volumes keeps running if only its node's agent has failed, so report it as "may
-  // be down".
+  // Say "may be down" if all these workloads have mirrored volumes and were last seen running. If only their
+  // node's agent has failed, they are still running.
   const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
     ? "may be down"
     : "down now";

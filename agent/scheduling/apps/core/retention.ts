@@ -132,8 +132,8 @@ export function evictionOf(
   const users = Map.groupBy(revisions.flatMap((each) => each.contents), (key) => key);
   const result = { revisions: [] as string[], contents: [] as string[], lack: structuredClone(options.lack) };
   /**
-   * Counts a deleted record against the space that must be freed in a quota. Returns whether that quota still
-   * needed space, so that the deletion helps.
+   * Subtracts a record that is to be deleted from the space that must still be freed in a storage quota.
+   * Returns whether the quota still lacked space before this deletion.
    */
   const free = (quota: keyof QuotaSpace, { bytes }: StoredPart) => {
     const lack = result.lack[quota];

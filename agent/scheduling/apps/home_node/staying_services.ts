@@ -18,11 +18,12 @@ import { areNumbered, statefulSets } from "../../../storage/volumes/stateful_set
 type Home = Pick<HomeNode, "node" | "isMovedIn">;
 
 /**
- * Returns the services that start on the home node and fail back to it.
+ * Returns the services that start on the application's home node, which has the project directory, and that
+ * fail back to it.
  *
  * In a project that was migrated from Docker, these are all services that the Compose file does not spread
- * over nodes. In other projects, they are only the services that need something on the home node. Otherwise
- * the node on which root runs `up` would get the whole cluster's load.
+ * over nodes. In other projects, they are only the services that need something on the home node, so that the
+ * node on which root runs `up` does not get the whole cluster's load.
  */
 export function stayingServices(services: readonly Service[], { isMovedIn }: Home): Service[] {
   const releases = services.map((service) => create(ServiceReleaseSchema, { service, replicaIds: [""] }));

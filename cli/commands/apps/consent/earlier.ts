@@ -57,8 +57,8 @@ export async function isDeployedFrom({ folder, application }: ProjectKey, api: A
 }
 
 /**
- * Returns the paths whose symbolic links were all created before root last deployed from the project's
- * directory.
+ * Filters `paths`. Keeps a path only if every symbolic link along it already existed when root last deployed
+ * from the project's directory.
  */
 export async function linkedBeforeDeployment(
   paths: readonly ResolvedPath[],

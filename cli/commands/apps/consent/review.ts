@@ -163,9 +163,9 @@ export function grantName(reach: ExternalAccess): string {
 }
 
 /**
- * Whether a workload could have chosen the application's name, which comes from the project directory's name,
- * by renaming that directory. If that was possible at the first deployment, the user had to consent to the
- * name, and the result stays true for later deployments.
+ * Returns whether a workload could have chosen the application's name by renaming the project directory, from
+ * which the name is derived. If the user had to approve the name for this reason at the first deployment,
+ * returns true for all later deployments.
  */
 async function mayHaveForgedName(
   project: Project,

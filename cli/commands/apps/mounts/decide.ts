@@ -150,9 +150,10 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
 }
 
 /**
- * Chooses the kind of copy that replaces a bind mount. Looks at the outermost mounted path that contains this
- * one. If a service writes anywhere in that path, it becomes one volume that is seeded once (`filled`).
- * Otherwise the files are sent as read-only content (`sent`).
+ * Chooses how host files are copied when they replace a bind mount. The choice depends on the outermost
+ * mounted path that contains this mount's path. If a service writes anywhere in that outer path, it becomes a
+ * volume that is seeded once with the files (`filled`). Otherwise the files are sent as read-only content
+ * (`sent`).
  */
 function copyElsewhere(
   mount: PathMount,

@@ -25,8 +25,9 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
 }
 
 /**
- * Asks for confirmation before `run` starts the Compose file's older image on data that a newer image, set by
- * `hypercore update`, has already used. Throws like {@linkcode confirmDespiteYes}.
+ * If `hypercore update` has given a service a newer image than its Compose file names, asks for confirmation
+ * before `run` starts the older image on the service's data. Throws the errors of {@linkcode
+ * confirmDespiteYes}.
  */
 export async function confirmOlderJob(service: string, job: Mounting): Promise<void> {
   const stale = staleImages(job).find((each) => each.service === service);

@@ -1,6 +1,6 @@
 /**
- * Steps 2 and 3 of `up`: decide what the deployment will do, and ask for consent. Planning changes nothing on
- * any machine.
+ * The planning steps of `hypercore up`: decide what the deployment will do, and ask for the user's consent.
+ * Planning changes nothing on any machine.
  */
 
 import type { Note } from "../../../output/notes.ts";
