@@ -118,7 +118,7 @@ async function leaveStopped(context: WorkloadContext, workload: Workload): Promi
   }
   workload.record = record;
   if (workload.phase !== "stopped") return; // the workload is being removed
-  // Treat this start like the first one after a boot, so that it does not count as a restart.
+  // Mark the workload as starting after a boot, so that this start does not count as a restart.
   workload.isBooting = true;
   workload.enter("backing-off", RESTARTING);
   await context.resume(workload);

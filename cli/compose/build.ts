@@ -43,8 +43,8 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   args: (value, { variables }) =>
     [...entriesOf(value)].flatMap(([name, entry]) => {
       if (!isNull(entry)) return ["--build-arg", `${name}=${textOf(entry)}`];
-      // Pass only the name. The builder reads the value from its environment, which keeps the value out of
-      // the process list.
+      // The build argument has no value in the Compose file, so pass only its name. The builder reads the
+      // value from its environment, which keeps the value out of the process list.
       variables.get(name, entry.path);
       return isOwnVariable(name) ? [] : ["--build-arg", name];
     }),

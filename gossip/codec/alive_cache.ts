@@ -51,7 +51,10 @@ export class AliveRecord implements PushPullNode {
     return this.#tags ??= decodeTags(this.meta);
   }
 
-  /** Protocol versions ({@linkcode vsn}) as an array of numbers. */
+  /**
+   * The memberlist and Serf protocol versions that the node supports ({@linkcode vsn}), as an array of
+   * numbers.
+   */
   get versions(): readonly number[] {
     return this.#versions ??= [...this.vsn];
   }

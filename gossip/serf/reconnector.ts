@@ -72,8 +72,8 @@ export class Reconnector {
    */
   rejoin(former: readonly Address[], others: readonly Address[]): void {
     const { members, remembered } = this.#options;
-    // Skip addresses that belong to an alive member. This node may have taken over another node's address,
-    // and contacting itself would count as a successful rejoin.
+    // Skip addresses that an alive member is using. That includes this node, which may have taken over a
+    // former member's address. Contacting itself would wrongly count as a successful rejoin.
     const isForeign = ({ endpoint }: Address) => isAway({ endpoint }, members);
     const [first, later] = [former.filter(isForeign), others.filter(isForeign)];
     if (first.length > 0) { for (const address of later) this.#forgotten.remember(address); }

@@ -8,7 +8,10 @@ const TAR = `${GUEST_TOOLS}/gnutar`;
 /** Shell command that runs tar with the guest's libraries instead of the image's, and with the script's arguments. */
 const RUN_TAR = `${GUEST_TOOLS}/ld-linux* --library-path ${GUEST_TOOLS} ${TAR} "$@"`;
 
-/** Exit codes of the scripts, which neither tar nor the shell uses. */
+/**
+ * Exit codes with which the scripts report that a path is missing, a directory, a regular file or a special
+ * file. Neither tar nor the shell uses these codes.
+ */
 const [MISSING, DIRECTORY, FILE, SPECIAL] = [10, 11, 12, 13];
 const ENOENT = 2;
 

@@ -38,7 +38,8 @@ export async function openHostRoot(
     const mounts = stack.use(openRoot(`/proc/${pid}/ns/mnt`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     const cgroup = await memoryCgroupOf(pid);
-    // Check the pid after opening, because the process may have exited and the pid may have been reused.
+    // Verify that the pid still belongs to the container only now, after its files in /proc have been opened.
+    // The process may have exited in the meantime, and another process may have got its pid.
     if (await isProcessOf(id, pid)) {
       const namespaces = { user: isOwn ? undefined : users.path, mount: mounts.path };
       return hostRoot((path) => root.openInRoot(path), { namespaces, cgroup, opened: stack.move() });
@@ -153,7 +154,9 @@ interface Namespaces {
   mount?: string;
 }
 
-/** Execution environment of {@linkcode ConfinedProgram}. */
+/**
+ * The working directory, namespaces and other process settings with which a {@linkcode ConfinedProgram} runs.
+ */
 interface Place {
   /** Working directory. */
   directory: string;

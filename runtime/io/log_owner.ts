@@ -23,7 +23,10 @@ export const NO_OWNER: LogOwner = { name: "", applicationId: "" };
 /** Matches a formatted log owner. The length limits leave enough space for the other parts of a file name. */
 const OWNER = /^((?:[a-z0-9][a-z0-9-]{0,62}\+)?[A-Za-z0-9][A-Za-z0-9_.-]{0,68})(?:@([0-9a-f]{1,12}))?$/;
 
-/** Returns an owner as a text that can be part of a file name, such as `shop+web.1@0123456789ab`. */
+/**
+ * Encodes the replica or workload that a log belongs to as text for a file name, such as
+ * `shop+web.1@0123456789ab`.
+ */
 export function formatLogOwner({ name, applicationId }: LogOwner): string {
   return name.replace("/", "+") + (applicationId === "" ? "" : `@${applicationId}`);
 }

@@ -17,7 +17,7 @@ export const REPLICA_LOG_MS = 7 * 24 * 3_600_000;
 export const ENDED_LOG_MS = 24 * 3_600_000;
 /** Maximum disk space for all retained logs together, in bytes. */
 export const MAX_ENDED_LOG_BYTES = 256 << 20;
-/** Maximum number of kept logs. */
+/** Maximum number of logs of removed containers that a node keeps. */
 export const MAX_ENDED_LOGS = 4_096;
 /**
  * Disk space in bytes that retained logs may use even on a full disk, because these logs may explain why the

@@ -89,9 +89,12 @@ export class ManagedMounts {
   }
 
   /**
-   * Makes the file system that a managed directory hides ({@linkcode openBelow}) read-only, and records this
-   * in the stored state. That stops shells that are still inside from writing there. An ordinary directory
-   * would be deleted and recreated for this purpose, but the root of a file system cannot be deleted.
+   * Makes the disk below a managed directory ({@linkcode openBelow}) read-only, and records this in the
+   * stored state. This keeps shells that entered the directory before the volume was mounted from writing to
+   * the hidden files.
+   *
+   * This is needed only if the directory is a disk's mount point. An ordinary directory is deleted and
+   * recreated to cut off such shells.
    */
   async freeze(managed: ManagedDirectory, below: ForeignFile): Promise<ManagedDirectory> {
     const mount = readMountTable().find(({ id }) => id === mountId(below.fd));

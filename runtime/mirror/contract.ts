@@ -67,8 +67,9 @@ export interface BlockStore {
    */
   lacks(): Promise<string | undefined>;
   /**
-   * Like {@linkcode lacks}, but also reports missing QEMU features that only a resync needs. Use this only
-   * for health reports, because a node without those features can still store a mirror.
+   * Returns a message if this node lacks a program or device for storing volume copies ({@linkcode lacks}),
+   * or a QEMU feature that only a resync needs. Use this only for health reports, because a node without
+   * those QEMU features can still store a mirror.
    */
   defect(): Promise<string | undefined>;
   /**

@@ -88,9 +88,9 @@ export class PrimaryStack implements Primary, Disposable {
    */
   #checkpointAtMs = performance.now();
   /**
-   * The volume's counts of configuration changes and I/O requests, taken before the last successful
-   * checkpoint (the periodic write of a version stamp to all copies). If they are still the same, the volume
-   * has been idle since.
+   * How many configuration changes and I/O requests the volume had seen before the last successful
+   * checkpoint, the periodic write of a version stamp to all copies. If the counts are still the same, the
+   * volume has been idle since.
    */
   #checkpointed: string | undefined;
   /**

@@ -169,7 +169,8 @@ async function mountShare(
   using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
   const share = parseShareAddress(source);
   try {
-    // The kernel does not resolve host names.
+    // Look up the file server's address here, because the kernel cannot resolve host names when it mounts a
+    // share.
     const { address } = await untilAborted(lookup(share.host, { order: "ipv4first" }), scope.signal);
     const { flags, data } = kernelOptions(new TextDecoder().decode(file?.data), address);
     await Deno.mkdir(path);

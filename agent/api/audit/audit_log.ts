@@ -188,8 +188,8 @@ export const MAX_REFUSAL_KINDS = 64;
 const OTHERS = "others";
 
 /**
- * A period, starting at `sinceMs`, in which identical refusals are aggregated. `count` is the number of
- * refusals that are not yet in the audit log.
+ * A period, starting at `sinceMs`, in which identical refused API calls are combined into one audit log
+ * entry. `count` is the number of calls that have not been logged yet.
  */
 interface Period {
   entry: NewEntry;

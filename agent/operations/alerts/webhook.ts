@@ -70,8 +70,8 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
 }
 
 /**
- * A group of similar alerts that share one line of the message. `isEffect` is set if an earlier line reports
- * their cause.
+ * Similar alerts that share one line of the webhook's message. `isEffect` is set if an earlier line reports
+ * the cause of these alerts.
  */
 interface Line {
   like: readonly Alert[];

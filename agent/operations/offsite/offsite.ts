@@ -128,9 +128,11 @@ export class Offsite {
   }
 
   /**
-   * Writes a new marker to the offsite repository that names its owner, so that nodes that were declared lost
-   * stop writing to it. Call it after those nodes were revoked, so that they never learn the new owner id. If
-   * the marker cannot be written now, returns the reason, and the next backup writes it.
+   * Gives the offsite repository a new owner id, and writes it to the repository's ownership marker. Nodes
+   * that were declared lost have only the old id, and so stop writing there. Call this after those nodes were
+   * revoked, so that they never learn the new id.
+   *
+   * If the marker cannot be written now, returns the reason, and the next backup writes it.
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {

@@ -190,8 +190,8 @@ export class ServiceJobs {
 }
 
 /**
- * Resolves a service's template as for its first replica: with the network namespace that it joins and, for a
- * global service, with that replica's node and volumes.
+ * Returns a service with its template filled in as for the service's first replica. The template then names
+ * the network namespace to join and, for a global service, the first replica's node and volumes.
  */
 function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
   const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};

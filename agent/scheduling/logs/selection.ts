@@ -100,7 +100,10 @@ export class Selection {
     return [...this.#workloads.keys(), ...adopted];
   }
 
-  /** The application names and workload ids under which nodes advertise the selected logs. See `logTag`. */
+  /**
+   * The application names and workload ids to look for when finding the nodes that have the selected logs.
+   * Each node advertises the logs it has under these keys; see `logTag`.
+   */
   get keys(): string[] {
     const ofReplicas = this.#workloads.keys().flatMap((id) =>
       this.#instancesOf(id).flatMap(({ workload }) => workload.sourceRequest?.replica?.application ?? [])

@@ -43,9 +43,10 @@ export function takeOverUnused(
 }
 
 /**
- * Returns the id of the node that should take over these unused volumes from their unreachable primary. That
- * is the application's home node if possible, or else a mirror from which the home node then fetches them.
- * Returns undefined if no takeover is due.
+ * Chooses the node that should take over volumes which no workload uses, and whose primary is unreachable.
+ * Prefers the application's home node, where it normally runs. Otherwise chooses a node with a mirror, from
+ * which the home node can then fetch the volumes. Returns the node's id, or undefined if no takeover is
+ * needed now.
  */
 function successorOf(
   volumes: readonly string[],

@@ -241,9 +241,9 @@ export class SettingsManager {
           ...before,
           wanted,
           snapshots,
-          // If a workload asks for one copy, store that request now, because it was not stored while the
-          // volume was a plain directory. Otherwise the workload's next start would look like a new request
-          // for one copy, and would undo this change.
+          // A workload's request for a single copy is not recorded while the volume is a plain directory, so
+          // record it now. Otherwise, the workload's next start would look like a new request for one copy,
+          // and would undo the change that is being made here.
           requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];

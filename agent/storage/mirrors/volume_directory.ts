@@ -5,9 +5,11 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 
 /**
- * The directory of a mirrored volume on its primary. `data` exists only while it is a mount point, so that
- * nothing mistakes an empty directory for the volume. During a conversion, the files are both in the disk
- * image and in `plain`, and the volume's replicated state says which are current.
+ * The directory of a mirrored volume on its primary. The subdirectory `data` exists only while the volume is
+ * mounted there, so that nothing mistakes an empty directory for the volume.
+ *
+ * While a plain directory is converted to a disk image or back, the files are both in the image and in the
+ * subdirectory `plain`. The volume's replicated state says which of the two is current.
  */
 export class VolumeDirectory {
   readonly data: string;

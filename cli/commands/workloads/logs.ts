@@ -104,7 +104,7 @@ async function print(
  * Collects notes about logs that could not be fetched from their nodes, and prints them to standard error.
  */
 class MissingNotes {
-  /** Whether the log of a current container was missing. */
+  /** Whether the log of a container that still exists could not be fetched from its node. */
   isCurrentMissing = false;
   readonly #io: Io;
   readonly #pending: MissingLogs[] = [];

@@ -23,8 +23,8 @@ export const PROBE_ID_PREFIX = "probe--";
  */
 export interface ProbeNetwork extends ContainerNetwork, AsyncDisposable {
   /**
-   * A virtual address that leads back to the probe network itself, along the same path as connections between
-   * workloads.
+   * A virtual IP address that is translated to this probe network's own address. A probe to it therefore
+   * tests the path that connections between workloads take.
    */
   virtualAddress: string;
 }

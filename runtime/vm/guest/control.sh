@@ -93,6 +93,6 @@ done
 if [ -n "${own-}" ]; then
   [ -z "${groups-}" ] || kill -9 $groups
   signal "$own" 9
-  # Try twice, because enter.sh may be adding its last file.
+  # Try the removal twice, because it fails if enter.sh adds its last file to the directory at the same time.
   rm -r "$own" || rm -r "$own"
 fi

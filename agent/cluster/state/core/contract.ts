@@ -112,8 +112,8 @@ export type ClusterEffect =
    */
   | { kind: "ask-witness"; nodeId: string; about: readonly string[] }
   /**
-   * Asks the mirror nodes of an unreachable node's workloads whether that node is still writing to them.
-   * Result: `mirrorsAnswered`, even if they do not respond.
+   * Asks the nodes that mirror the volumes of an unreachable node whether that node is still writing to the
+   * mirrors. The result goes to `ClusterCore.mirrorsAnswered`, which is called even if no node responds.
    */
   | { kind: "ask-mirrors"; nodeId: string; workloads: readonly WorkloadState[] }
   /**

@@ -92,10 +92,12 @@ export function nextRevision(
   for (const release of releases) {
     const template = release.service!.template!;
     const isStarted = startsReplicas(release, earlier);
-    // Reject a change that would start a stopped service which the Compose files do not define, or define
-    // only in an inactive profile. If the application has managed directories, check only the dry run. A
-    // client that converts host directories stops their services after the dry run, and these must not be
-    // mistaken for such services.
+    // Reject a deployment that would start a stopped service which is not active in the Compose files,
+    // because it is missing there or its profile is inactive.
+    //
+    // If the application has managed directories, apply this check only in the dry run. After the dry run,
+    // the client stops services in order to convert their directories, and starting those again must be
+    // allowed.
     if (
       isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
       (isDryRun || !next.folders?.volumes.length)

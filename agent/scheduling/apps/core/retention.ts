@@ -35,8 +35,8 @@ export interface RevisionSummary extends StoredPart {
    */
   images: readonly { service: string; imageRef: string; imageDigest: string }[];
   /**
-   * Whether the revision changes no settings, because it only adapts global services to the nodes or reruns
-   * replicas.
+   * Whether the revision leaves the application's settings unchanged. Such a revision only adapts global
+   * services to the current set of nodes, or starts replicas again.
    */
   isIncidental: boolean;
   /**

@@ -285,9 +285,9 @@ export class StartPlan {
   }
 
   /**
-   * Reports whether the old replicas can be stopped. That is the case if none of them receives requests, or
-   * if the new image has been pulled. Otherwise, adds a rollout step that pulls the image and checks the node
-   * while the old replica continues to serve.
+   * Reports whether the old replicas can be stopped to make way for a new one. They can if none of them
+   * receives requests, or if the new replica's image has been pulled. Otherwise, adds a rollout step that
+   * pulls the image while the old replicas keep serving.
    */
   #hasImage(replica: DesiredReplica, others: readonly ListedInstance[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;

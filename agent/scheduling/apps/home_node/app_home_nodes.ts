@@ -22,9 +22,9 @@ export interface AppHomeNodesOptions {
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
   /**
-   * Returns whether a managed directory on this node currently lacks its volume. Always false unless this
-   * node is the application's home node. This is checked locally, because the cluster's records lag by
-   * seconds.
+   * Returns whether a managed directory on this node is unavailable, because its volume is not mounted there.
+   * Always false unless this node is the application's home node, which has the project directory. This is
+   * checked locally, because the cluster's records lag by seconds.
    */
   isCutOff?(path: string, home: Home): boolean;
 }

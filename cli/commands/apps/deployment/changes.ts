@@ -14,7 +14,8 @@ export interface Journal {
 /** What a deployment has changed, or is about to change. */
 export interface Changes {
   /**
-   * The requests with which the deployment has announced that it is seeding volumes (`CopyRequest`), as JSON.
+   * The requests (`CopyRequest`, as JSON) with which the deployment has told the agent that it is copying
+   * initial data into volumes.
    */
   copies: JsonValue[];
   /** Names of the images that the deployment has imported from Docker. */

@@ -39,7 +39,10 @@ interface Finding {
    * When Docker last started a container of the project, in milliseconds since the epoch. Absent if unknown.
    */
   startedAtMs?: number;
-  /** Docker's volumes: the name that each would have in the cluster, and the directory with its files. */
+  /**
+   * The project's volumes in Docker. `volume` is the name that each would have in the cluster, and `path` is
+   * the directory with its files.
+   */
   copies: { volume: string; path: string }[];
 }
 

@@ -61,8 +61,9 @@ export async function dockerBlockOf(
   // If `docker compose config` fails, assume Compose's default names. The machine may have only the older
   // `docker-compose`.
   const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
-  // Also occupy the names of the project's containers that do not exist yet. Otherwise Compose could still
-  // start a service that has no container so far and uses only external networks.
+  // Docker is kept from starting the project by occupying its container names. Include the names of services
+  // that have no container yet. Otherwise, Compose could still start such a service if it uses only external
+  // networks.
   const unused = Object.entries(config.services)
     .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
     .filter((name) => !all.some((each) => nameOf(each) === name));

@@ -53,8 +53,8 @@ export async function openCopies(
       );
     }
   }
-  // Remount the managed directories. Preparing a copy to such a directory has unmounted its volume, to reach
-  // the disk beneath.
+  // Have the agent remount the managed directories. The preparation above unmounts the volume from a managed
+  // directory that is a copy destination, in order to reach the disk beneath it.
   await api.client(CoverService).settle({ application });
   return copies;
 }

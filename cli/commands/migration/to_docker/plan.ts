@@ -170,7 +170,7 @@ async function planProject(
   // Also look up the volumes that the Compose files mount. If version 0.4.0 removed the application, the list
   // of its volumes can lack one that has a custom name.
   const mounted = await selectedVolumes({ names: [...names, ...ofPaths], slots }, api);
-  // Without Docker on this machine, only directories are copied out of the cluster.
+  // Include the application's other volumes only if this machine has Docker to receive them.
   const owned = DockerEngine.find(io) === undefined ? [] : inventory.filter(({ isOwned }) => isOwned);
   const wanted = new Set([...mounted, ...owned].map(({ name }) => name))
     .difference(new Set([...taken, ...returnedByOthers(selected)]));
@@ -331,8 +331,8 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
 }
 
 /**
- * Returns the consent that the Compose files need, because Docker will build and create what they describe.
- * This consent is not stored.
+ * Returns what the user must approve before Docker builds and runs the project from its Compose files, such
+ * as access to host paths. The approval is not saved for later commands.
  */
 async function consentForDocker(plan: Plan): Promise<Consent> {
   const { project } = plan;
