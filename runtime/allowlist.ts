@@ -265,8 +265,8 @@ export function subjectOf(entry: string): string {
 }
 
 /**
- * Returns the error text for a request that needs these missing entries, including the command that adds
- * them.
+ * Returns the error text for a request that needs entries which the node's allowlist lacks. It includes the
+ * command that adds the entries.
  */
 export function notAllowed(...entries: string[]): string {
   return `the node does not allow it; run this on the node: ${allowCommand(...entries)}`;

@@ -261,9 +261,9 @@ export class ClusterEffects {
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
     const lockReason = "it is already failing over";
-    // The dead primary's node may be the one that manages this lock, because a mirror can take over before
-    // that node is declared failed. Use the short default timeout, after which the next lock manager is
-    // asked.
+    // For a workload with volumes, use the lock's short default timeout, after which the next lock manager is
+    // asked. The first one may be the dead node itself, because a mirror can take over a volume before that
+    // node is declared failed.
     if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
     // Use the workload id as the lock's key. Both the lock manager and the first node to attempt the failover
     // are chosen by hashing their key, so they are then the same node. That node needs no remote call to get

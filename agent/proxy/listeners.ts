@@ -248,8 +248,8 @@ export class Listeners {
     try {
       return await conn.handshake();
     } catch (error) {
-      // Only logs the problem. With a single certificate, Rustls has already sent a TLS alert, so a
-      // plain-text error response would come too late.
+      // If the client does not speak TLS, log that but send no error response. The TLS library (Rustls) may
+      // already have sent a TLS alert, so a plain-text response would come too late.
       if (error instanceof NotTlsError || reasonOf(error).includes("InvalidContentType")) {
         this.#unrecognized(hostPort, "the port serves HTTPS, and a client does not speak TLS");
       }

@@ -27,8 +27,8 @@ export interface AuditEntry {
   /** Id or name of the workload, volume or other object of the call. */
   object?: string;
   /**
-   * Outcome of the call: `ok`, `started`, `named`, an error code, `rate_limited`, or the HTTP status of a
-   * failed request.
+   * Outcome of the call: `ok`, `started` (a stream that has not ended yet), `named` (the call gave an image a
+   * name), an error code, `rate_limited`, or the HTTP status of a failed request.
    */
   result: string;
   /** Signature header of a signed command from another node; see `agent/trust/beacon/signed_command.ts`. */

@@ -247,8 +247,8 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     logTag: () =>
       logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
-        // Check `names` first because it is much faster. This function runs for every retained log at every
-        // change of the node's state.
+        // Check `apps.names` before calling `apps.adopted`, which is much slower. This callback runs for
+        // every retained log whenever the node's state changes.
         isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
       }),
     takeovers,

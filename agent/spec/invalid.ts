@@ -21,7 +21,10 @@ export function inRange(value: number, range: Range): number {
   );
 }
 
-/** Like {@linkcode inRange}, for a field in which 0 means unset. Returns undefined for 0. */
+/**
+ * Validates an optional integer field of a request. Returns undefined for 0, which means unset. Otherwise
+ * checks the value with {@linkcode inRange}.
+ */
 export function ifSet(value: number | bigint, range: Range): number | undefined {
   return Number(value) === 0 ? undefined : inRange(Number(value), range);
 }

@@ -165,7 +165,10 @@ export function movingLabels(isMoving: boolean): Record<string, string> {
   return { [`${LABEL_PREFIX}moving`]: isMoving ? "1" : "" };
 }
 
-/** Returns the labels for a workload that node `nodeId` has taken over. They also mark the container for removal. */
+/**
+ * Returns the container labels which record that the node `nodeId` has taken over a workload from this node.
+ * They also mark the local container for removal.
+ */
 export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Record<string, string> {
   return { ...stoppingLabels(), [`${LABEL_PREFIX}given-to`]: nodeId, ...groupLabels(groupVolumes) };
 }

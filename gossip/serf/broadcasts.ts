@@ -116,9 +116,9 @@ export class Broadcasts {
   }
 
   /**
-   * If this node is the sender of a message in `SerfConfig.sentToAll`, sends it to every member directly.
-   * Returns the queue options for the message, which reduce gossip if the message was sent directly by this
-   * or another node.
+   * Speeds up the user events that `SerfConfig.sentToAll` names: the node that creates such an event sends it
+   * directly to every member. Returns the options for gossiping the event. If it was sent directly, by this
+   * or another node, it is gossiped fewer times.
    */
   #sendToAll(message: Uint8Array, { name, isOwn }: { name: string; isOwn: boolean }): QueueOptions {
     const { aliveCount } = this.#members;

@@ -22,8 +22,8 @@ import {
  */
 interface Baseline {
   /**
-   * Name of the mirror's dirty bitmap that tracks the writes since this version stamp. If the mirror's
-   * current bitmap has a different name, a new one was started since, and this record is outdated.
+   * Name of the mirror's dirty bitmap that was started at `stamp`, and tracks the writes since then. If the
+   * mirror now has a bitmap with another name, this baseline is outdated.
    */
   bitmap: string | undefined;
   stamp: Stamp;

@@ -135,9 +135,9 @@ function send(ends: readonly Tuple[], flags: number): void {
   for (const end of ends) {
     const address = new Uint8Array(16);
     address.set([AF_INET, 0, 0, 0, ...end.source]);
-    // Send two segments with different sequence numbers. A TCP window is at most 2^30 bytes wide, so at least
-    // one of them lies outside the window, which makes the other end respond. If both are lost, that end's
-    // next packet is rejected instead.
+    // Provoke a response from this end of the connection with a TCP segment outside its receive window. A
+    // window is at most 2^30 bytes wide, so at least one of these two sequence numbers is outside it. If both
+    // segments are lost, the end's next regular packet is rejected instead.
     for (const sequence of [0, 2 ** 31]) {
       const packet = emptySegment(end, { sequence, flags });
       sendto(raw, packet, BigInt(packet.length), MSG_DONTWAIT, address, address.length);

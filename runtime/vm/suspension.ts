@@ -27,7 +27,10 @@ export interface StartInputs {
   env?: readonly string[];
 }
 
-/** What a virtual machine was started with. It can resume only if none of this has changed. */
+/**
+ * The programs and settings with which a virtual machine was started. After a suspension, it can resume only
+ * if they are unchanged.
+ */
 export interface Origin {
   /** Why the virtual machine cannot be suspended; absent if it can. */
   obstacle?: string;

@@ -47,8 +47,8 @@ export interface Admission {
   readonly isEnforced: boolean;
   isMember(nodeId: string): boolean;
   /**
-   * Like {@linkcode isMember}, but waits for the record of an unknown node, up to a timeout: another member may have just enrolled
-   * the node.
+   * Returns whether a node is a member of the cluster. For an unknown node, first waits a limited time for
+   * its membership record, because another member may have just enrolled it.
    */
   becomesMember(nodeId: string): Promise<boolean>;
 }

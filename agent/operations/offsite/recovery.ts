@@ -61,7 +61,10 @@ export interface RecoverOptions {
   isReadOnly: boolean;
   client?: Principal;
   onStep: (step: string) => void;
-  /** Aborts the downloads, and the wait for the applications. The steps in between are not interrupted. */
+  /**
+   * Cancels the recovery while it downloads data, or while it waits for the restored applications. Other
+   * steps of the recovery run to completion.
+   */
   signal: AbortSignal;
 }
 

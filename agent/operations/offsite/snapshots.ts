@@ -175,8 +175,8 @@ export function expiredSnapshots(
   const used = new Set(kept.flatMap(({ uses }) => [...uses]));
   return snapshots.filter((snapshot) => {
     const label = tagOf(snapshot, "backup") ?? "";
-    // Select the snapshots that no retained backup uses. Keep those with a label newer than the last backup,
-    // because they belong to a backup in progress.
+    // Select for deletion the restic snapshots that no retained backup uses. Skip snapshots whose label is
+    // newer than that of the last complete backup, because they belong to a backup in progress.
     return isLabel(label) && compareLabels(label, all[0].label) < 0 && !labels.has(label) &&
       !used.has(snapshot.id.slice(0, SHORT_ID));
   }).map(({ id }) => id);

@@ -188,8 +188,9 @@ export class ProxyClient implements Proxy {
     void await this.#set("setSiteSettings", settings);
 
   /**
-   * Opens the port for other nodes' proxies at once. Other settings are held back until `commit`, but the
-   * node announces this port as soon as it joins the cluster.
+   * Opens the port on which this proxy accepts requests from the proxies of other nodes. Unlike other
+   * settings, this does not wait for `commit`, because the node announces the port as soon as it joins the
+   * cluster.
    */
   readonly setHop: Proxy["setHop"] = async (hop) => {
     this.#state.settings.setHop = hop;

@@ -148,7 +148,7 @@ export class LocalWorkloads {
     return { inUse, idleMs: this.options.now() - endedMs };
   }
 
-  /** Counts the end of a request or connection. */
+  /** Records that one of a workload's requests or connections has ended. */
   leave(workload: LocalWorkload, { isLasting = false } = {}): void {
     workload.inUse--;
     if (isLasting) workload.lasting--;

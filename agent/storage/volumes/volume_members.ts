@@ -76,8 +76,8 @@ export class VolumeMembers implements VolumeCluster {
       if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);
       if (ids.has(id) && !conditionsOf({ header }).includes("disk")) able.push(id);
     }
-    // Rank the voters by this node's id rather than by volume, so that all its volumes have the same few
-    // voters.
+    // Choose the nodes that vote on a volume's state by hashing this node's id, not the volume's id. All
+    // volumes of this node then have the same few voters.
     const preferred = new Rendezvous(able).first(nodeId, MAX_VOTERS);
     return Array.from(new Set([...preferred, ...ids.keys()]), (nodeId) => ({ id: ids.get(nodeId)!, nodeId }));
   }

@@ -128,7 +128,8 @@ export class Sleeper implements WorkloadSleeper {
     const { id, spec: { secrets }, container } = workload;
     if (container?.status === "suspended") {
       await this.#rest(workload);
-      // The previous agent may have exited in the middle of a suspension or a wake.
+      // Finish putting the workload to sleep, because the previous agent may have exited while it was
+      // suspending or waking the virtual machine.
       return this.#context.background(
         "cannot put a workload to sleep",
         id,

@@ -133,8 +133,9 @@ export class NodeSession implements AsyncDisposable {
   }
 
   /**
-   * Runs a script exactly once, in its own process session, so that a lost connection or Ctrl-C cannot kill
-   * it between the replacement and the rollback. A retry only waits for the outcome of the first attempt.
+   * Runs a script on the node exactly once, detached from the ssh session. A lost connection or Ctrl-C thus
+   * cannot kill an upgrade after it has replaced the executable and before it could roll back. A retry only
+   * waits for the outcome of the first attempt.
    */
   async #runToEnd(name: string, script: string): Promise<Outcome> {
     const { label, io, signal } = this.options;

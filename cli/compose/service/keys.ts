@@ -117,7 +117,8 @@ export const PROCESS_KEYS: KeyReaders = {
     }
   },
   restart(value, { section, template }) {
-    // Tools that rewrite YAML turn "no" into false. Docker treats 0 attempts as unlimited.
+    // Read `false` as "no", because tools that rewrite YAML make that change. Also drop the suffix ":0",
+    // because in Docker 0 attempts means no limit.
     const policy = parsedBy(value, (text) => parseRestart(text === "false" ? "no" : text.replace(/:0$/, "")));
     // As in Docker Compose, deploy.restart_policy takes precedence.
     if (entryOf(entryOf(section, "deploy"), "restart_policy") === undefined) template.restart = policy;

@@ -175,8 +175,8 @@ export function outerInterfaces(interfaces: Site["interfaces"]): Site["interface
 }
 
 /**
- * Returns the connections with other machines over one IP version. `site` must contain only the interfaces
- * that lead to other machines.
+ * Returns the connections between this node and other machines that the firewall must allow, for one IP
+ * version. `site` must list only the network interfaces that lead to other machines.
  */
 function outwardConnections(site: Site & { host: string }, family: Packet["family"]): Connection[] {
   const ofFamily = (addresses: readonly string[]) =>

@@ -116,9 +116,9 @@ export function planRules(
         table: LOOP_TABLE,
       }]
       : [],
-    // Give the rules that route marked packets to an uplink a later priority than the rules for the
-    // workloads' subnets. Packets to a container carry the mark too, for reverse path filtering, and must not
-    // be routed to the uplink.
+    // Make the routing rules that send marked packets to an external interface apply after the rules for the
+    // workloads' subnets. Packets to a container carry the same mark, for reverse path filtering, and must
+    // not leave through that interface.
     ...copies.map((rule) => ({ ...rule, priority: Math.max(rule.priority, priority + 1) })),
   ].map(ruleText));
   const texts = present.map(ruleText);

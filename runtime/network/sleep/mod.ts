@@ -72,12 +72,13 @@ export class SleepGates {
   }
 
   /**
-   * Runs `redirect`, which changes where connections lead, and replaces the rules that hold connections to
-   * temporarily unavailable services. `waits` describes the connections to hold, and replaces the previous
-   * list from the same `source`.
+   * Updates which connections are held back because their service is temporarily unavailable. `waits`
+   * describes these connections, and replaces the previous list from the same `source`. `redirect` is the
+   * caller's change of where connections lead.
    *
-   * New holds begin before `redirect`, and obsolete holds end after it, so that no connection slips through
-   * in between. Throws only what `redirect` throws. Connections that cannot be held are refused.
+   * New entries take effect before `redirect` runs, and obsolete ones are removed after it, so that no
+   * connection slips through in between. Throws only what `redirect` throws. Connections that cannot be held
+   * back are refused.
    */
   async setWaits(source: WaitSource, waits: readonly Wait[], redirect: () => Promise<void>): Promise<void> {
     if (this.#isStarted && waits.length > 0) {

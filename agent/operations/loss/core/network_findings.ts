@@ -171,7 +171,10 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   return sure.length > 0 ? sure : all;
 }
 
-/** Returns whether probe packets got through for traffic that the firewall rules appear to block. */
+/**
+ * Returns whether a suspected firewall block is a false alarm, because test packets of the same kind got
+ * through.
+ */
 function isRefuted(
   { need, protocol, port, isServer, family }: Block,
   node: NodeInfo,

@@ -2,7 +2,10 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { RebootStateSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-/** Returns what `check --safe-to-reboot` needs besides the members and the volumes. */
+/**
+ * Returns the pending failbacks and the member counts that decide the majority. `check --safe-to-reboot` uses
+ * them to decide whether a node can be rebooted.
+ */
 export function rebootState(
   { headcount, homes = [], nodes }: Snapshot,
 ): MessageInitShape<typeof RebootStateSchema> {

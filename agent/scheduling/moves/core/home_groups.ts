@@ -37,9 +37,9 @@ export class HomeGroups {
         if (grouped.has(own)) continue;
         const name = `${service}.${slot}`;
         const present = this.#apps.groupOf({ application, service, slotId: own });
-        // Record a newly seen group of replicas as having already arrived on its home node. If it is
-        // elsewhere, it then fails back only after the usual delay. Only groups with managed directories must
-        // move to a new home node at once.
+        // If this group of replicas has no record yet, record it as if it had been on the application's home
+        // node. If it actually runs on another node, it then moves home only after the usual failback delay.
+        // Moving at once is necessary only for groups with managed directories.
         const known = home.groups.find((each) => each.name === name) ??
           create(HomeGroupSchema, { name, arrivedAtMs: nowMs });
         groups.push({ ...known, slotIds: present.slotIds, volumes: this.#volumesOf(present) });

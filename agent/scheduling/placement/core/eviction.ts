@@ -70,9 +70,9 @@ export class DuplicateStopGuard {
   }
 
   /**
-   * Stops the local one of two instances of a workload, if that is safe. Asks the other instance's node
-   * whether it keeps its instance. If so, calls `stop`, which must make the local instance `absent` before it
-   * returns. Otherwise returns why the local instance must keep running.
+   * Removes a duplicate: stops this node's instance of a workload that another node also has. First asks the
+   * other node whether it keeps its instance. If so, calls `stop`, which must mark the local instance as
+   * `absent` before it returns. Otherwise returns why the local instance must keep running.
    */
   *depart(
     id: string,

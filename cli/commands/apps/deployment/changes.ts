@@ -60,8 +60,8 @@ export interface MigrationToDocker {
   cwd: string;
   env: Record<string, string>;
   /**
-   * The flags that select the project in Docker. `services` has the keys of the services to run there.
-   * Journals of version 0.4.0 have neither field.
+   * The Docker Compose flags that select the project. The next field lists the services to run in Docker, by
+   * their keys in the Compose file. Both fields are absent in data that version 0.4.0 has stored.
    */
   selection?: ProjectOptions;
   services?: string[];

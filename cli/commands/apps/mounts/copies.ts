@@ -190,7 +190,8 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
     throw new Error("it does not exist, and create_host_path is false");
   }
   if (row.kind === "sent") return await sentCopy({ row, mount }, planning);
-  // The outermost mounted directory becomes the volume, so that all services see each other's writes.
+  // If services mount nested project directories, put the outermost one into the volume and mount the others
+  // as subpaths, so that all services see each other's writes.
   const [outer] = rows.filter(({ kind, facts }) => kind === "filled" && isWithin(realPath, facts!.realPath))
     .sort((a, b) => a.facts!.realPath.length - b.facts!.realPath.length);
   const label = labelOf(outer, project);

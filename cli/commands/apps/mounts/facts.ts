@@ -118,7 +118,10 @@ function inspect(
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
 
-/** Inspects a project path for a deployment that sends copies instead of mounting in place. */
+/**
+ * Returns the type and resolved location of a path in the project. Used for deployments that send copies of
+ * the project's files to the cluster, rather than bind-mounting them on this machine.
+ */
 export function inspectElsewhere(path: string, mounting: Pick<Mounting, "project">): PathFacts {
   const { realPath, links } = resolvePath(path);
   const type = typeOf(realPath, mounting);

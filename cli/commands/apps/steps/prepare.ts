@@ -39,7 +39,10 @@ interface CopyHooks {
   beforeFinalPass(interrupt: Interrupt): Promise<void>;
 }
 
-/** Provides everything that the rollouts need from this machine. Throws `CommandError`. */
+/**
+ * Does the client's part of a deployment before the rollouts start: grants host paths and permissions, checks
+ * the applications, and copies project files into volumes. Throws `CommandError`.
+ */
 export async function prepareImagesAndData(
   { attempts, copyLocks }: Pick<Execution, "attempts" | "copyLocks">,
   hooks?: CopyHooks,

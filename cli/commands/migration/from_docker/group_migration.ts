@@ -107,7 +107,10 @@ async function planProject(deployment: Deployment, joint: GroupMigration): Promi
   return { ...planned, move: planned.migration!.move };
 }
 
-/** Returns what the steps of `up` need to know about a migration. */
+/**
+ * Converts the plan of a migration from Docker into the options that the deployment steps of `hypercore up`
+ * use.
+ */
 function migrationOf(move: MigrationPlan, deployment: Deployment): Migration & { move: MigrationPlan } {
   // Override the pull policy "never". The agent would reject a service with that policy, because its image
   // has not been imported from Docker yet.

@@ -345,7 +345,10 @@ function byUrgency([, a]: [string, Case], [, b]: [string, Case]): number {
   return a.failures - b.failures || a.position - b.position || a.dependencies - b.dependencies;
 }
 
-/** How long an evacuation is retried while the old node still has the workload, in milliseconds. */
+/**
+ * How long to keep trying to start a workload on another node while its old node, which is still live but
+ * must give it up, has not removed it. In milliseconds.
+ */
 export const EVACUATION_MS = 60_000;
 
 type Reschedule = ClusterEffect & { kind: "reschedule" };
