@@ -325,7 +325,10 @@ export interface Proxy extends AsyncDisposable {
    * the other ports.
    */
   update(changes: RouteChanges, options?: ListenOptions): Promise<PortFailure[]>;
-  /** Like {@linkcode update}, but takes the whole route table as a single list of routes. */
+  /**
+   * Replaces the whole route table with `routes`, and returns the ports that could not be opened. See
+   * {@linkcode update} for partial changes.
+   */
   apply(routes: readonly Route[], options?: ApplyOptions): Promise<PortFailure[]>;
   /**
    * Opens the listener of a host port before the port has a route, so that a port conflict is detected before

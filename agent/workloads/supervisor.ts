@@ -318,7 +318,8 @@ export class Supervisor {
       if (workload.container?.status === "suspended") {
         await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
       }
-      // After a failed move, the instance on the move's target node may still be writing to a share.
+      // Before restarting the workload after a failed move, check that it runs nowhere else. The instance on
+      // the move's target node may still be writing to the same network share.
       if (record.isHeld && record.isMoving && isMovableWriter(record.request)) {
         this.#context.shareWriters().requireAlone(workload, {
           needsAllReports: workload.isMoveTargetUnknown,

@@ -44,7 +44,7 @@ export class AccessCollector {
   readonly sourcePaths = new Map<string, ResolvedPath>();
   readonly managed: readonly ManagedDirectorySpec[];
 
-  /** Takes the absolute path of the project directory. `home` is the user's home directory. */
+  /** `directory` is the absolute path of the project directory, and `home` is the user's home directory. */
   constructor(
     directory: string,
     { home, managed }: { home?: string; managed: readonly ManagedDirectorySpec[] },

@@ -15,7 +15,10 @@ export type NoteKind = "problem" | "warning" | "exposure" | "action" | "detail";
 
 /** Maximum number of notes of the kind `action` that one command prints. */
 export const MAX_ACTIONS = 5;
-/** Maximum number of subjects that a merged note names, unless it is a warning. */
+/**
+ * When notes that say the same about different subjects are merged into one sentence, the maximum number of
+ * subjects that it lists. Does not apply to warnings.
+ */
 const MAX_SUBJECTS = 8;
 
 /** Something that a command tells the user besides its result. Its texts are safe to print. */

@@ -210,8 +210,8 @@ export class Gcm192 {
   }
 
   /**
-   * Encrypts or decrypts `input` in counter mode. `rest`: the output. `mask`: the first block of the key stream, with which the
-   * authentication tag is encrypted.
+   * Encrypts or decrypts `input` with AES in counter mode, as GCM does. Returns the output as `rest`. Also
+   * returns `mask`, the first block of the key stream, which encrypts the authentication tag.
    */
   #crypt(input: Uint8Array, nonce: Uint8Array): { mask: Uint8Array; rest: Uint8Array } {
     const counter = new Uint8Array(BLOCK_BYTES);

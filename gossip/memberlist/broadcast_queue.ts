@@ -136,7 +136,10 @@ class Tier {
     return this.#stacks.length === 0 ? undefined : this.#took(0, this.#stacks[0].shift());
   }
 
-  /** Records that a broadcast of `length` bytes has ended. */
+  /**
+   * Updates the queue's counts after a queued broadcast of `length` bytes has ended and is no longer to be
+   * sent.
+   */
   remove(length: number): void {
     const at = this.#at(length);
     const stack = this.#stacks[at];

@@ -30,7 +30,10 @@ export class PauseCleanupProcesses implements AsyncDisposable {
     this.#client = client;
   }
 
-  /** Starts the cleanup process for a container that is about to be paused. */
+  /**
+   * Starts a helper process for a container that is about to be paused. The helper resumes the container if
+   * the agent dies.
+   */
   add(id: string): void {
     if (this.#cleanupProcesses.has(id)) return;
     const command = new Deno.Command("/bin/sh", {

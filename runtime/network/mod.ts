@@ -264,8 +264,8 @@ export class ContainerNetworks implements Network {
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
     const wereMissing = await this.#restoreOtherRules(signal) || restored;
-    // Return whether any firewall rules were missing. Return false while a subnet is being added, because its
-    // rules are then expected to be missing.
+    // Return whether any firewall rules had to be restored. While a subnet is being added, return false,
+    // because the new subnet's rules are expected to be missing.
     return wereMissing && usable.length === cidrsOf(this.#subnet).length;
   }
 

@@ -135,7 +135,8 @@ export class MountCalls {
   #activateLoopback(network: OpenNamespace): void {
     const { setns, socket, ioctl, close } = libc;
     using own = this.openNamespace("/proc/thread-self/ns/net");
-    // Enter our own namespace first, to prove that this thread will be permitted to switch back.
+    // Before entering the container's network namespace, call `setns` on the agent's own, to verify that this
+    // thread will be permitted to switch back.
     for (const { fd } of [own, network]) {
       if (setns(fd, CLONE_NEWNET) !== 0) throw this.#error("enter a network namespace");
     }

@@ -35,8 +35,8 @@ export interface CaughtUp {
   /** Number of members that report that another machine runs with this node's identity. */
   cloneReports: number;
   /**
-   * Ids of nodes that have revoked each other, without a majority for either side. If the list is not empty,
-   * all responses were ignored.
+   * Ids of nodes that have revoked each other, if neither side has a majority. In that case, this node cannot
+   * tell whom to trust, and has ignored the responses of all members.
    */
   disputed: string[];
   /**

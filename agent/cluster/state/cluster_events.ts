@@ -40,8 +40,8 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
   readonly #listeners = new Set<(event: ClusterEventInit, options: EventOptions) => void>();
 
   /**
-   * `nameOf` returns the name of the workload with the given id, or an empty string if the workload has no
-   * name.
+   * `nowMs` returns the current time. `nameOf` returns the name of the workload with the given id, or an
+   * empty string if the workload has no name.
    */
   constructor(readonly nowMs: () => number, readonly nameOf: (id: string) => string = () => "") {
     super();

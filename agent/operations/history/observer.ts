@@ -11,8 +11,9 @@ import type { Absence, Observation, ObservedReplica } from "./core/observation.t
 import type { LastRun } from "./history_store.ts";
 
 /**
- * For this long after the agent's start, a node that has not been heard from yet is assumed to have been down
- * since the previous agent on this node stopped, in milliseconds.
+ * Period after the agent's start in which the other nodes are expected to make contact, in milliseconds.
+ * During it, a node that has not been heard from is assumed to have been down since this node's previous
+ * agent stopped.
  */
 const JOINING_MS = 60_000;
 /**

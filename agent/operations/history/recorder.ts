@@ -64,7 +64,7 @@ export interface RecorderOptions {
 export class Recorder implements Disposable {
   readonly #options: RecorderOptions;
   readonly #tracker = new IncidentTracker();
-  /** Undefined until the recorder has started. */
+  /** Examines the cluster's state for the incident history. Undefined until the recorder has started. */
   #observer: Observer | undefined;
   /** Events that arrived before the recorder started. Undefined after the start. */
   #early: ClusterEventInit[] | undefined = [];

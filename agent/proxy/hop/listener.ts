@@ -76,7 +76,7 @@ export class HopListener {
     this.#identity = identity;
     this.options.members.set(identity);
     if (listeners) {
-      // New listeners accept connections before the old ones close.
+      // Start accepting on the new listeners before closing the old ones, so that no connection is refused.
       const old = this.#accepting;
       this.#accepting = listeners.map((listener) => accept(listener, (conn) => this.#serve(conn)));
       await stopAccepting(old);

@@ -177,8 +177,8 @@ export class Closer implements Watched {
   }
 
   /**
-   * Checks the next `descriptors` file descriptors, and closes each one that belongs to a connection in
-   * `#sought`. Returns whether the scan is complete.
+   * Continues the scan of this process's file descriptors for up to `descriptors` entries, and closes the
+   * sockets of the connections in `#sought`. Returns whether the scan is complete.
    */
   #look(descriptors: number): boolean {
     if (this.#isBlind || this.#scan === undefined) return true;

@@ -39,7 +39,7 @@ export class Claims<Claim, Result> {
     };
   }
 
-  /** Recomputes the results of the names whose claims have changed. */
+  /** Decides again who gets each name for which a claim was added or removed since the last call. */
   settle(): void {
     for (const name of this.#unsettled) {
       const claims = this.#claims.get(name)!.sort(this.rules.compare);

@@ -71,8 +71,8 @@ export function forwardedOrigin(
     passed = chain.for.length - 1 - i;
     if (!isTrusted(address)) break;
   }
-  // Picks the entry that describes the client's connection. A field with a single value applies even if the
-  // request passed several proxies.
+  // Each proxy appends an entry to the forwarding headers. Pick the entry from the proxy to which the client
+  // connected, or the first entry if the header has too few.
   const of = (entries: readonly string[]) => entries[Math.max(0, entries.length - 1 - passed)] ?? "";
   const scheme = schemeOf(of(chain.proto));
   const host = hostOf(of(chain.host));

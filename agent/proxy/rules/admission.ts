@@ -139,8 +139,8 @@ function checkAddresses(clients: RuledRequest["clients"], guards: RuleMatch<Targ
 }
 
 /**
- * Returns the target that a request has after its route was looked up again, provided that the same rules
- * still apply to it. Otherwise returns undefined.
+ * Compares two route lookups for the same request. Returns the target from the second lookup if both matched
+ * the same rules, and otherwise undefined.
  */
 function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefined): Target | undefined {
   const textOf = ({ chosen, guards }: RuleMatch<Target>) =>

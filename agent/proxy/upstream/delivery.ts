@@ -11,7 +11,7 @@
 export type Delivery =
   /** The upstream has certainly received nothing. */
   | "unsent"
-  /** The upstream may have a part of the request. */
+  /** The request is being written, so the upstream may have received part of it. */
   | "writing"
   /**
    * The whole request was written to the upstream. The proxy still has the request in memory, for a retry.

@@ -138,8 +138,8 @@ export class ReplicaStops {
       if (unmet === undefined) return true;
       if (outcome?.problem !== undefined) return false;
       const { status, health } = observed.instances.get(unmet)?.workload ?? {};
-      // Stop waiting for the service only after the application's rollout has finished, because a running
-      // rollout enforces its own time limits.
+      // Give up on the service if it has failed, is unhealthy or has timed out. Keep waiting while a rollout
+      // is running, because the rollout enforces its own time limits.
       if (
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
       ) {

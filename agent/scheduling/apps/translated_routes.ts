@@ -57,7 +57,8 @@ export function translatedRoutes(
   const services = store.desiredReleases(application).filter(({ service }) => mayBeTranslated(service!))
     .map(({ service, replicaIds }) => {
       const { name, sticky, template } = service!;
-      // The labels may have named no port. Only a replica then knows which port its image exposes.
+      // Take the HTTP port from a running replica if there is one. If the service's labels named no port,
+      // only a replica knows which port its image exposes.
       const running = workloads.find(({ id }) => replicaIds.includes(id))?.sourceRequest;
       return {
         name,

@@ -16,7 +16,10 @@ const API_VERSION = "1.44";
 const DOCKER_VERSION = "25.0.0";
 /** How often an open stream checks whether it should end, in milliseconds. */
 const STREAM_CHECK_MS = 1_000;
-/** Length of the pause after a client's request, as a multiple of the time that the request took. */
+/**
+ * Rate limit of the emulated Docker API: after each request, the client must wait this many times as long as
+ * the request took.
+ */
 const PAUSE_FACTOR = 4;
 /** Shorter pauses are added up, because a timer takes longer than that. In milliseconds. */
 const MIN_PAUSE_MS = 20;

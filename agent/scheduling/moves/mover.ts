@@ -191,8 +191,8 @@ export class Mover {
         });
       }
     }
-    // Check once more before failing, because the two nodes can complete the move on their own while this
-    // node is cut off.
+    // Before reporting a failure, check whether the workload has moved after all. Its old and new nodes can
+    // complete the move on their own while this node is cut off from them.
     if (reason !== undefined && !await this.#cluster.hasMoved(workload, node.id)) {
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
     }

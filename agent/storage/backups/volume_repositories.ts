@@ -446,9 +446,9 @@ export function choosePlaces(
   const [first] = [...free, ...candidates];
   const isUsable = (id: string) => id === first || isMirror(id, first);
   const kept = free.filter(isUsable).slice(0, stores);
-  // An unreachable node that stores the volume's backups may be waited for instead of replaced. Count such
-  // nodes, but only up to the number still needed after the reachable ones. Otherwise they would keep a
-  // reachable node with a full disk from being replaced.
+  // Number of unreachable backup nodes that still count towards the wanted number, because they may come
+  // back. They only fill the places that the reachable nodes leave open. Otherwise a reachable node with a
+  // full disk would not be replaced.
   const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
   const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];

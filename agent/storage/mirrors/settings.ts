@@ -408,8 +408,8 @@ export class SettingsManager {
     const flattened = [...changes.keys()].filter((name) =>
       hasImage(groups.own(name)) && wantsImage(this.#settingsOf(name)) && !wantsImage(changes.get(name))
     );
-    // Keep large volumes as disk images, because the workload would have to wait while all files are copied
-    // to a plain directory.
+    // The new settings would convert these volumes from disk images back to plain directories. Keep the disk
+    // images if a volume is large, because the workload would have to wait while all its files are copied.
     for (const path of flattened.map((name) => store.dataPath(name))) {
       if (await exists(path) && isSmall(await imageUsage(path) ?? await treeUsage([path], signal))) continue;
       changes = changedSettings(group, { ...asked, wantsSnapshots: true });

@@ -682,8 +682,8 @@ export class VolumeMount {
       step = procedure.next(result ?? {});
     }
     if (typeof step.value === "string") {
-      // The volume lacks copies. Ask the witness nodes who is at fault although no mirror is being dropped.
-      // If this node's own network is the cause, they make a mirror take over.
+      // The volume has too few copies in sync. Ask other nodes (witnesses) whether this node or its mirrors
+      // are at fault. If this node's network is the cause, the witnesses make a mirror take over.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
       throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
     }

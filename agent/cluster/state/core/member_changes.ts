@@ -149,7 +149,8 @@ function lifeOf(view: NodeView, member: ClusterMember, isNew: boolean): Life {
       return view.life === "stale" && !isRefused(member) ? "stale" : "live";
     case "failed":
       return "failed";
-    // A node that failed and was then removed counts as failed.
+    // Gossip reports a failed node as "left" once it is removed from the cluster. Keep treating such a node
+    // as failed.
     case "leaving":
     case "left":
       return !isNew && view.deadMs !== undefined ? "failed" : "left";

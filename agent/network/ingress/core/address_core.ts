@@ -67,8 +67,8 @@ export interface LanView {
  */
 interface Watch {
   /**
-   * Identifies whom the probes are for: the node id and election term of the floating address's owner. Empty
-   * if no node owns the address.
+   * Node id and election term of the floating address's owner, whose responses the probes check. Empty if no
+   * node owns the address.
    */
   subject: string;
   sinceMs: number;

@@ -114,9 +114,9 @@ function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boole
 }
 
 /**
- * Returns whether two incident records describe the same incident, because both ended with the same started
- * container being moved to another node, which can happen only once. This avoids comparing their times, which
- * differ between nodes after a clock has been set.
+ * Returns whether two incident records both end with a move of the same run of a container. A run can be
+ * moved only once, so the records then describe the same incident. This works even if the nodes' clocks
+ * disagree about the incident's times.
  */
 function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
   return a.outcome.startsWith("moved-") && a.outcome === b.outcome &&

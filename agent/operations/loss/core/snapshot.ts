@@ -75,7 +75,10 @@ export interface NodeInfo {
    * actually in use is excluded too.
    */
   free: Resources;
-  /** The node's response to the probe. Absent if the node was not asked or did not respond. */
+  /**
+   * The node's response to the health probe of `hypercore check`. Absent if the node was not asked or did not
+   * respond.
+   */
   probe?: Omit<NodeProbe, "$typeName" | "nowMs"> & {
     /**
      * Minimum amount by which the node's clock is ahead of the checking node's clock, in milliseconds.

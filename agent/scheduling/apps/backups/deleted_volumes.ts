@@ -62,9 +62,9 @@ export class DeletedVolumes {
     const formerNodeId = contexts.get(id)?.nodeId;
     const neighbors = replaced.filter(({ sourceId }) => contexts.get(sourceId)?.nodeId === formerNodeId)
       .map(({ nodeId }) => nodeId);
-    // Recreate the volume on the node where it was at the time of the backup. But if all other volumes of
-    // that node have moved since, follow them. This is a guess, because an application that is down has no
-    // services that say which volumes must share a node.
+    // Prefer the node that had the deleted volume at the time of the backup. But if the other volumes that
+    // were on that node have all moved since, prefer their new nodes. This is a guess, because a removed
+    // application no longer says which volumes must share a node.
     const hasStayed = neighbors.length === 0 || neighbors.includes(formerNodeId ?? "");
     const preferred = [
       ...group.flatMap((volume) => records.holders(volume)).map(({ nodeId }) => nodeId),

@@ -299,8 +299,9 @@ export class AppsCore {
       numberOf(rollout.value.revision) > numberOf(record.revision);
     if (isOvertaken && Math.abs(nowMs - rollout.atMs) < UNKNOWN_MS) return false;
     if (isBegun) return false;
-    // Measure on the local clock how long this node has waited for the rollout to begin. With the timestamp
-    // of the node that stored the change, a node whose clock is ahead would take over at once.
+    // Measure the wait for the rollout to begin from when this node first saw the change. If it used the
+    // change's own timestamp, a node whose clock is ahead would see a long wait, and take over the rollout at
+    // once.
     if (this.#awaited.get(application)?.counter !== counter) {
       this.#awaited.set(application, { counter, sinceMs: nowMs });
     }

@@ -138,7 +138,7 @@ export const APART_MS = 60_000;
  */
 export const OPENING_MS = 100;
 /**
- * How long a failing rollout waits before it is marked as failed, in milliseconds. The wait shows whether its
- * new replicas that have data keep running, in which case they are not rolled back.
+ * How long a failing rollout waits before it is marked as failed, in milliseconds. New replicas with
+ * persistent data are not rolled back if they keep running during this time.
  */
 export const UNDECIDED_MS = 60_000;

@@ -10,7 +10,10 @@ import { MAX_REVISIONS, ORPHAN_MS } from "./limits.ts";
 /** The record quotas in which deleting old revisions frees space. */
 export const EVICTED_QUOTAS = ["revisions", "contents"] as const;
 
-/** An amount of space in each quota of {@linkcode EVICTED_QUOTAS}. */
+/**
+ * An amount of space in the record store, for each quota that garbage collection frees up ({@linkcode
+ * EVICTED_QUOTAS}).
+ */
 export type QuotaSpace = Record<typeof EVICTED_QUOTAS[number], Amount>;
 
 /** A record of a revision or of a file content. */

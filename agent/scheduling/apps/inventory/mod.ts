@@ -313,7 +313,8 @@ function withUsers(
   },
 ): InventoryVolume[] {
   return volumes.map((volume) => {
-    // Look for other users even if the volume was deleted, because they can still restore its backups.
+    // Find the other applications that use the volume. Do so even if the volume was deleted, because those
+    // applications can still restore its backups.
     const directories = managedDirectories.filter((each) =>
       each.volume === volume.name && !each.isOnFormerHome
     );

@@ -109,8 +109,9 @@ async function inspectFile(
 }
 
 /**
- * Implements `FilledFileService.Inspect`. Throws `not-found` unless this node has mounted the volume, and
- * `denied` for a managed directory.
+ * Inspects a file that a deployment copied into a volume of this node, and returns its digests and whether a
+ * service has written to it. Implements `FilledFileService.Inspect`. Throws `not-found` unless this node has
+ * mounted the volume, and `denied` for a managed directory.
  */
 export async function inspectOwnFile(
   { volume, path }: SeededFile,

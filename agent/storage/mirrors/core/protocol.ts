@@ -1,14 +1,15 @@
 /**
- * Defines the order in which the primary changes the register and the data path (the daemons that replicate
- * writes), as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
+ * Defines the order in which a volume's primary changes two things, as in Vertical Paxos (Lamport, Malkhi and
+ * Zhou, 2009): the register, which is the volume's replicated state and lists the in-sync mirrors, and the
+ * data path, the daemons that send writes to mirrors.
  *
  * The invariant: every mirror that a committed or pending register value lists as in sync must acknowledge
  * each write. So a mirror leaves the register before it leaves the data path, and joins the data path before
  * it joins the register.
  *
- * The data path never has fewer than `minCopies` copies. A mirror that is needed for this minimum stays in
- * the data path, so writes wait for it. No copy can resync meanwhile, so the driver unmounts the volume, and
- * the next {@linkcode mount} first creates the missing copies.
+ * The data path never has fewer than `minCopies` copies. A failed mirror that is needed for this minimum
+ * stays in it, so writes block. No copy can resync while writes block. The caller therefore unmounts the
+ * volume, and the next {@linkcode mount} first creates the missing copies.
  *
  * @module
  */

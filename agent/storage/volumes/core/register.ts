@@ -219,8 +219,8 @@ export interface Lineage {
   /** Id of the volume's latest mount. Empty after a clean unmount. */
   mountId: string;
   /**
-   * For each past mount, the last version stamp (epoch and write counter) whose writes are part of the
-   * current data, oldest first.
+   * For each earlier mount of the volume, oldest first, the version stamp (epoch and write counter) up to
+   * which that mount's writes are part of the current data.
    */
   ends: Stamp[];
 }

@@ -78,8 +78,9 @@ export async function readWithUserHome(
   const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
   // The sort is stable, so the preferred directory wins a tie.
   const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
-  // If the project cannot be read with the home directory that `~` meant in earlier deployments, report that
-  // error. Falling back to another home directory would silently change the sources of mounts.
+  // The project may be unreadable with the home directory that `~` meant in earlier deployments. Report that
+  // as an error, because reading it with another home directory would silently change the sources of its
+  // mounts.
   const isDropped = (path: string) =>
     past.home !== undefined && isWithin(path, realPath(past.home)) && !keptPaths(chosen).includes(path);
   if (readings[0] instanceof UsageError && (past.isRemembered || past.paths.some(isDropped))) {

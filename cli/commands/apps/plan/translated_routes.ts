@@ -47,7 +47,10 @@ export async function checkTranslatedRoutes(
   throw new CommandError(lines.map((line) => printable(line, Infinity)).join("\n"));
 }
 
-/** Returns the lines that offer `x-hypercore` settings with the same effect, or that say why there are none. */
+/**
+ * Returns advice on how to keep these services' HTTP routes by declaring them in `x-hypercore.routes`. If
+ * that is not possible, the lines list the unsupported rules.
+ */
 function ownRoutesAdvice(services: readonly TranslatedService[]): string[] {
   const routes = services.flatMap(({ routes }) => routes);
   const blockers = routes.flatMap((route) =>

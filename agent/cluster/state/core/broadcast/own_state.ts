@@ -63,7 +63,10 @@ const DRAINED_MESSAGES = 16;
  * its observations of other nodes, or its workloads' signed usage reports (proofs).
  */
 export interface QuietPace {
-  /** Minimum interval between two publications of such low-priority changes, in milliseconds. */
+  /**
+   * Minimum interval between two publications of this node's state that change only low-priority data, such
+   * as load metrics, in milliseconds.
+   */
   intervalMs: number;
   /** Maximum number of new proofs (signed reports of a workload's resource use) per state version. */
   proofs: number;
