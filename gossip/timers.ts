@@ -35,7 +35,8 @@ class Entry implements Timer {
  * once when a partition heals.
  */
 export class TimerHeap {
-  // Parallel arrays, so that comparisons in the heap read contiguous memory.
+  // Deadlines of the timers. The heap is stored as three parallel arrays, so that comparing deadlines reads
+  // contiguous memory.
   readonly #times: number[] = [];
   readonly #orders: number[] = [];
   readonly #entries: Entry[] = [];

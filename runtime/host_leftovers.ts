@@ -80,7 +80,8 @@ export async function findHostLeftovers(options: HostLeftoverOptions): Promise<H
   const copies = new QemuBlockStore({ stateDir, log: silentLog });
   for (const id of await copies.active()) add(`the daemons of the volume copy ${id}`, () => copies.end(id));
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
-  // If the agent was killed, its private containerd still runs in the shims' cgroup.
+  // Remove the cgroups of both the containers and their shims. If the agent was killed, the containerd that
+  // it started is still running in the shims' cgroup.
   for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
     for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
   }

@@ -14,8 +14,8 @@ export interface Level {
  */
 const STEP = 1 / 8;
 /**
- * Minimum share of a drop in free space that workloads must have caused before any is stopped. The second,
- * higher value applies while some measurements are still running.
+ * When free disk space drops, workloads are stopped only if they caused at least this fraction of the drop.
+ * The second, higher fraction applies while the disk usage of some workloads is still being measured.
  */
 const [MIN_BLAME, MIN_EARLY_BLAME] = [0.25, 0.5];
 /**

@@ -48,8 +48,8 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
 }
 
 /**
- * Like {@linkcode shutDown}, for a node whose agent is not running. Stops all workloads at once, because
- * their dependencies are known only from the agent's records.
+ * Stops all workloads for a shutdown of the machine while the agent is not running. Unlike {@linkcode
+ * shutDown}, this ignores the order of their dependencies, which only the agent's records contain.
  */
 export async function shutDownUnattended(engine: ContainerEngine, log: Log): Promise<void> {
   await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {

@@ -28,7 +28,7 @@ import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespac
 import { filesInMemory, hasDockerSocket } from "../volumes/container_mounts.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
 
-/** Result of {@linkcode restartContainer}. */
+/** Result of restarting a container with {@linkcode restartContainer}. */
 export interface Restarted {
   /** Whether the writable layer was missing and was replaced by an empty one. */
   isDiskNew: boolean;

@@ -98,8 +98,8 @@ class ForeignFile implements Disposable {
   }
 
   /**
-   * Like {@linkcode open}, but does not cross mount points. The last component may be a symbolic link, in
-   * which case the link itself is opened.
+   * Opens a path below this directory without following symbolic links or crossing mount points. If the last
+   * component is a symbolic link, opens the link itself.
    */
   openUnresolved(path: string): ForeignFile {
     return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, O_NOFOLLOW);

@@ -38,7 +38,10 @@ export interface LoadContext {
 }
 
 export interface LoadOptions {
-  /** Replaces the names in the archive; see {@linkcode imageNames}. */
+  /**
+   * Name for the loaded images, which replaces the image names stored in the archive; see {@linkcode
+   * imageNames}.
+   */
   name?: string;
   signal?: AbortSignal;
   /**

@@ -32,8 +32,8 @@ export class RecentlyFreedAddresses {
   }
 
   /**
-   * Returns the address ranges that exclude the recently freed addresses, or undefined if no address was
-   * freed recently.
+   * Returns the ranges of IP addresses to assign to new containers: the node's subnets without the recently
+   * freed addresses. Returns undefined if no address was freed recently.
    */
   others(nowMs: number): AddressRange[] | undefined {
     this.#freed = this.#freed.filter(({ atMs }) => nowMs - atMs < REST_MS);

@@ -80,8 +80,9 @@ export class Recorder implements Disposable {
   #startedMs: number;
   #cutOffUntilMs: number | undefined;
   /**
-   * End time of the latest outage of another node that this node may have recorded wrongly, because it was
-   * cut off itself. Cleared once the other nodes have been asked for their history.
+   * When the latest doubtful outage ended. An outage of another node is doubtful if this node was cut off at
+   * the time, and so may have recorded it wrongly. Cleared once this node has asked the other nodes for their
+   * history.
    */
   #doubtfulEndMs: number | undefined;
 

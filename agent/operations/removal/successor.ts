@@ -59,9 +59,9 @@ export class Successor implements AsyncDisposable {
         this.#settled = done.catch((error) =>
           log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
         );
-        // If the cluster uses join tokens, respond only after the departing node has been removed from the
-        // members. Otherwise do not wait, because the node then removes itself by leaving gossip, and does so
-        // only after it gets this response.
+        // In a cluster with join tokens, respond only after the departing node has been removed from the
+        // members. In other clusters, waiting would deadlock: there the node removes itself by leaving
+        // gossip, which it does only after it gets this response.
         if (members.enrolled.isEnforced) await done;
         return {};
       },

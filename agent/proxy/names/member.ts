@@ -50,7 +50,10 @@ export interface NetworkMember {
   isAwaited?: boolean;
 }
 
-/** A node's instance of a {@linkcode NetworkMember}. */
+/**
+ * One copy of a workload that belongs to a private network ({@linkcode NetworkMember}), as it runs on a
+ * particular node.
+ */
 export interface MemberInstance {
   nodeId: string;
   /** IP address of the container, as the node has published it and not validated. Empty if there is none. */

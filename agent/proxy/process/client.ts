@@ -218,7 +218,7 @@ export class ProxyClient implements Proxy {
   readonly requests: Proxy["requests"] = async () => parseRequests(await this.#ask("requests") ?? []);
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#opening?.catch(() => {}); // The caller of `open` gets the error.
+    await this.#opening?.catch(() => {}); // Wait for a pending `open`. Its error is ignored here, because the caller of `open` receives it.
     const process = await this.#keeper.close();
     const isNeeded = !this.#isFinal && process !== undefined && await this.#mayHaveWork(process);
     this.#timers.dispose();

@@ -131,7 +131,7 @@ export class ProxyHost {
     if (method === "start" || method === "ping") return Reflect.apply(this[method], this, args);
     const calls = this.#calls!;
     const result = this.#restored.then(() => Reflect.apply(calls[method as keyof ProxyCalls], calls, args));
-    if (method === "restore") this.#restored = result.catch(() => {}); // Later calls only wait for the restore. Its error reaches the agent through `result`.
+    if (method === "restore") this.#restored = result.catch(() => {}); // Later calls wait until `restore` has finished, and run even if it has failed. The agent gets the error of `restore` through `result`.
     return result;
   }
 

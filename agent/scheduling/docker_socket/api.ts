@@ -21,7 +21,10 @@ const STREAM_CHECK_MS = 1_000;
  * the request took.
  */
 const PAUSE_FACTOR = 4;
-/** Shorter pauses are added up, because a timer takes longer than that. In milliseconds. */
+/**
+ * Minimum length of a pause between a client's requests, in milliseconds. Shorter pauses are added up until
+ * they reach this length, because a timer cannot wait for so short a time.
+ */
 const MIN_PAUSE_MS = 20;
 const STATUSES: Record<string, 400 | 403 | 404> = { invalid: 400, denied: 403, "not-found": 404 };
 

@@ -19,7 +19,10 @@ const KILLED = 137;
 /** Size of each write to a command's standard input, in bytes. */
 const INPUT_PIECE_BYTES = 65_536;
 
-/** The result of a synchronous command. See `ExecSyncResponse` in workload.proto. */
+/**
+ * The result of running a command in a workload and waiting for it to finish. See `ExecSyncResponse` in
+ * workload.proto.
+ */
 export interface CommandResult {
   status: "exited" | "timeout" | "output-limit";
   exitCode: number;

@@ -356,8 +356,8 @@ export class LocalNode {
   async checkReplacement(request: VmSpawnRequest, signal: AbortSignal): Promise<void> {
     const { manager, images, nodeId, nodeName } = this.#options;
     if (this.isCordoned || ![undefined, nodeId, nodeName].includes(namedNode(request))) return;
-    // Require the new replica's runtime on this node only if the replica has data. Without data, it can start
-    // on another node that has the runtime.
+    // Check that this node has the new replica's runtime only if the replica has data here. A replica without
+    // data can start on another node that has the runtime.
     await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
       const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
       throw new RuntimeError("precondition", message, { cause });

@@ -61,7 +61,10 @@ export function memberReports(
   }));
 }
 
-/** Implements {@linkcode ShareWriters} with the states that the members publish. */
+/**
+ * Keeps two instances of a replica from writing to the same network share at once. It checks the workloads
+ * that the other members have published.
+ */
 export class ClusterShareWriters implements ShareWriters {
   readonly #options: ClusterShareWritersOptions;
 

@@ -162,7 +162,7 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   using scope = new AbortScope([options.signal, failed.signal]);
   const { signal } = scope;
   const paused = Promise.withResolvers<void>();
-  paused.promise.catch(() => {}); // Avoid an unhandled rejection. The restic runs report this error.
+  paused.promise.catch(() => {}); // Avoid an unhandled rejection. The restic processes below wait for this promise, and report its error.
   const unfinished = new Set(drafts.toSorted((a, b) => b.tookMs - a.tookMs));
   const passes = drafts.map((draft) => {
     const started = Promise.withResolvers<void>();

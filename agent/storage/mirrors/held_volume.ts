@@ -55,8 +55,8 @@ const COMPARE_MS = 7 * 86_400_000;
  */
 const MAX_WAIT_MS = LEASE_MS;
 /**
- * How long the primary may fail to mount a volume with `min_copies` copies, although enough nodes with copies
- * are reachable. After that, a mirror takes over. In milliseconds.
+ * How long a volume's primary may keep failing to mount it for lack of `min_copies` copies, while enough
+ * nodes with copies are reachable, in milliseconds. After that, a mirror takes over.
  */
 const MAX_SHORT_MS = 10_000;
 

@@ -292,9 +292,11 @@ export class VolumeMount {
   }
 
   /**
-   * Checks the replication of writes, and continues without the mirrors that have failed. Returns the state
-   * that it found, or undefined if the volume is not mounted. Throws if writes are still blocked, unless
-   * another node that was asked about the fault has said that they should wait.
+   * Checks that the volume's writes reach its mirrors, and drops the mirrors that have failed. Returns the
+   * replication state that it found, or undefined if the volume is not mounted.
+   *
+   * Throws if writes are still blocked afterwards. It does not throw if a witness (another node that was
+   * asked about the fault) has told this node to wait.
    */
   async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());

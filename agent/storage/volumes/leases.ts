@@ -274,8 +274,8 @@ export class Leases implements AsyncDisposable {
    */
   async #expiring(withinMs: number): Promise<Set<string>> {
     const ids = new Set<string>();
-    // Read the clock before the lease renewals. If the agent stalled in between, a later reading would make
-    // the renewals look older than they are.
+    // Read the clock before reading the lease renewals. In the opposite order, a stall of the agent between
+    // the two reads would make valid leases look about to expire.
     const soonMs = this.#options.fence.nowMs() + withinMs;
     const due = (id: string) => this.#deadlines?.get(id)?.filter(({ atMs }) => atMs <= soonMs) ?? [];
     for (const id of this.#deadlines?.keys() ?? []) if (await this.#endMs(due(id)) <= soonMs) ids.add(id);

@@ -26,7 +26,10 @@ export interface Scorer {
  * are the same as in the upstream Go implementation.
  */
 const WORST = { latencyMs: 200, pricePerGb: 1, queueDepth: 100 };
-/** Weight that a preference, such as `prefer_low_latency`, adds to the corresponding score term. */
+/**
+ * Extra weight that a criterion gets in a node's score if the policy states a preference for it, as
+ * `prefer_low_latency` does for latency.
+ */
 const PREFERENCE = 0.5;
 
 /** Definition of a {@linkcode ScoreTerm}: the weight, and how a node is measured and rated. */

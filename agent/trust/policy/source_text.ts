@@ -32,7 +32,7 @@ export function readSource(text: string): SourceText | Problem[] {
   let root: ValueNode;
   try {
     root = parse(text, { mode: "json" }).body;
-    // `JSON.parse` also rejects invalid strings that the other parser accepts.
+    // Also run `JSON.parse`, because it rejects some invalid strings that the parser above accepts.
     JSON.parse(text);
   } catch (error) {
     return [syntaxProblem(error as Error & Partial<TextPosition>)];

@@ -180,7 +180,8 @@ async function readNewFile(
  * CommandError} if an upgrade is already running.
  */
 async function lockUpgrades(machine: Machine): Promise<Disposable> {
-  // Lock the data directory itself, so that a rejected upgrade leaves no lock file in it.
+  // Lock the data directory itself instead of creating a lock file, so that a rejected upgrade leaves no file
+  // behind.
   const dataDir = await dataDirOf(machine);
   const file = await makeDirectory(dataDir, { mode: 0o700 }).then(() => Deno.open(dataDir)).catch((cause) => {
     throw new CommandError(`Cannot lock "${dataDir}": ${cause.message}`, 1, { cause });

@@ -79,7 +79,7 @@ async function download(
   target: string,
   { api, io, keepsOwners, signal }: Copy,
 ): Promise<void> {
-  // The call to the agent begins only when the archive is first read.
+  // Use a generator, so that the call to the agent begins only when the archive is first read.
   async function* archive() {
     yield* api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
   }

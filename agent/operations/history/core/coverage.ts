@@ -12,7 +12,7 @@ export function visibilityAt(coverage: Coverage, atMs: number): Visibility {
   return coverage.findLast(({ fromMs }) => fromMs <= atMs)?.visibility ?? Visibility.NONE;
 }
 
-/** Returns the lowest level of visibility that a node had of the cluster between two times. */
+/** Returns how much of the cluster a node could observe at the worst moment between two times. */
 export function worstBetween(coverage: Coverage, fromMs: number, toMs: number): Visibility {
   const later = coverage.filter((period) => period.fromMs > fromMs && period.fromMs < toMs);
   return Math.min(visibilityAt(coverage, fromMs), ...later.map(({ visibility }) => visibility));

@@ -222,8 +222,8 @@ function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): st
 }
 
 /**
- * Like {@linkcode outcomeText}, but without names, so that the text is the same for all applications with
- * this predicted outcome.
+ * Describes what would happen to an application if a node failed. Unlike {@linkcode outcomeText}, the text
+ * contains no names, so that it is the same for all applications with this predicted outcome.
  */
 function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   const { outcome = "serves", reason } = worst.at(0) ?? {};
@@ -476,7 +476,8 @@ function versions(live: readonly NodeInfo[]): Finding[] {
 
 /** Returns the health check's results for the workloads on live nodes whose backups are late or failing. */
 export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
-  // A single-node cluster has only offsite backups, which are checked separately.
+  // A single-node cluster has no other node to store backups on. It has only offsite backups, which are
+  // checked separately.
   if (offsite !== undefined && headcount.known === 1) return [];
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;

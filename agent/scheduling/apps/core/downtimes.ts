@@ -51,8 +51,8 @@ export class Downtimes {
       const isStopped = !stoppedForUpdate.includes(name) &&
         replicaIds.every((id) => observed.suspendedIds?.includes(id));
       if (isStopped || ids.some((id) => isAvailable(id, observed))) return [];
-      // On the first observation after the agent starts, the length of the interruption is unknown, so treat
-      // it as long.
+      // Remember since when the service has been unavailable. On the first observation after the agent
+      // starts, that time is unknown, so assume that it was long ago.
       after.set(name, before === undefined ? -Infinity : before.get(name) ?? nowMs);
       const stalled = instances.find(({ impairment }) => impairment?.status === "stalled");
       if (stalled === undefined && nowMs - after.get(name)! < BRIEF_UPDATE_MS) return [];

@@ -25,8 +25,8 @@ interface Lane {
   /** Whether all new replicas of this step (lane) of the rolling update are ready. */
   isReady: boolean;
   /**
-   * Whether the replacement of the replicas in this step (lane) of the rolling update has started or
-   * finished.
+   * Whether this batch of the rolling update (a lane) has begun to replace its replicas. Stays true once the
+   * batch has finished.
    */
   isOpen: boolean;
   stopFirst: boolean;

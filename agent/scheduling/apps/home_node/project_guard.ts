@@ -86,8 +86,8 @@ export class ProjectGuard {
   }
 
   /**
-   * Returns the application's record of host directories after a deployment. `services` lists all services
-   * that the application then has, with their final mounts.
+   * Returns the updated record of an application's host directories and bind mounts, as it is stored for a
+   * deployment. `services` lists all services that the application will have, with their final mounts.
    */
   afterDeploy(
     { home: from, trustsTokens, wantsCopies }: Application,

@@ -12,7 +12,7 @@ import { refusal } from "../check_application.ts";
 import { changesTemplate, startsReplicas } from "../core/releases.ts";
 import { checkMounts, type StoredMounts } from "../managed_directories/token_mounts.ts";
 
-/** Who changes an application, and how. */
+/** The client that requests a change of an application, and the kind of change. */
 export interface Author {
   /** The client that requests the change. Undefined if the cluster makes the change on its own. */
   client: Principal | undefined;

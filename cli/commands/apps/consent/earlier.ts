@@ -30,8 +30,8 @@ export async function existing(ownIfNew: readonly ExternalAccess[], api: Api): P
   const networks = states.flatMap(({ workloads }) => workloads).flatMap(({ sourceRequest }) =>
     sourceRequest?.networks ?? []
   );
-  // A scoped token cannot list volumes. That is safe, because the agent denies it the volumes of other
-  // scopes.
+  // If the token is restricted to some applications, it cannot list volumes, and the list is treated as
+  // empty. That is safe, because the agent does not let such a token use other applications' volumes.
   const listed = await answerOf(api.client(VolumeService).list({}), api);
   const volumes = listed?.volumes.map(({ name }) => name) ?? [];
   const found: ExternalAccess[] = [];

@@ -63,8 +63,8 @@ function isMeant(
   const named = namedNode(service.template!);
   if (named !== undefined) return named === directory.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
-  // If the service has mounted a path inside the other application's managed directory, the service moves
-  // along when that directory moves to another node.
+  // Whether the service already mounts this path from inside the other application's managed directory. If
+  // so, the service follows that directory when it moves to another node.
   const follows = path.length >= directory.path.length &&
     directory.mounts.some(({ mount }) => mount!.source === path);
   return used.length === 0 || used.includes(directory.node) || follows;

@@ -59,7 +59,9 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   const isFailedMove = state?.status === "failed" &&
     deployment.known.folders?.origins.some(({ kind }) => kind === "docker");
   const isDeployed = state !== undefined && !isFailedMove;
-  // Check newly mounted volumes too, because a migration leaves the volumes of inactive profiles in Docker.
+  // Find the volumes that this deployment mounts for the first time. They may have data in Docker even if the
+  // application is already deployed, because a migration leaves the volumes of inactive Compose profiles
+  // there.
   const added = mountedVolumes(application).names.filter((name) =>
     name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
   );

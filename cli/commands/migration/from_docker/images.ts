@@ -151,7 +151,7 @@ export async function takeImage(
   for (const { name, template } of services) {
     delete digests[name];
     if (isBuilt) template!.imageDigest = pushed.digest;
-    else if (isReplaced) digests[name] = pushed.digest; // Pin the digest, because another service may push a newer image under the same name.
+    else if (isReplaced) digests[name] = pushed.digest; // Pin the service to the digest of the image that was just copied from Docker, because another service may later push a newer image under the same name.
   }
   return pushed.name;
 }

@@ -319,7 +319,7 @@ export class OwnState {
     return update;
   }
 
-  /** Returns a heartbeat with the current version. */
+  /** Returns a heartbeat message that announces the current version of this node's state. */
   heartbeat(): Heartbeat {
     return create(HeartbeatSchema, {
       nodeId: this.#options.node.id,
