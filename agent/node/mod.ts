@@ -238,7 +238,7 @@ export async function startNode(
   await cluster.joined(signal);
   await allowMounts();
 
-  // 5. Start the background work, and serve clients.
+  // Last step of the agent's startup: start the background work, and serve clients.
   storage.collectGarbage({ everyMs: GARBAGE_INTERVAL_MS, makeSpace });
   await network.followAddresses(addresses);
   later.subnets.resolve(cluster.subnets);

@@ -15,7 +15,7 @@ export function isLink(path: string): boolean {
   try {
     return Deno.lstatSync(path).isSymlink;
   } catch {
-    return false; // The error is reported later, when the path is opened.
+    return false; // reported later, when the path is opened
   }
 }
 

@@ -230,8 +230,9 @@ export async function readIfThere(path: string): Promise<string> {
 }
 
 /**
- * Like {@linkcode readIfThere}, but synchronous, for counters that the kernel keeps in memory. This saves
- * frequent callers a round trip through the thread pool.
+ * Reads a file of kernel counters below /proc or /sys/fs/cgroup. Returns "" if the process or cgroup no
+ * longer exists. Unlike {@linkcode readIfThere}, it is synchronous, which is faster because the kernel has
+ * the data in memory.
  */
 export function readCounters(path: string): string {
   try {

@@ -154,7 +154,8 @@ export async function checkSubnetSettings(config: AgentConfig, all: readonly Hos
     );
   }
   if (pool === undefined) return;
-  // Check only the main routing table, so that a VPN that comes and goes cannot keep the agent from starting.
+  // Check the subnet pool for overlaps only with the main routing table. Otherwise a VPN, whose routes in
+  // other tables come and go, could keep the agent from starting.
   const { routes } = classifyRoutes(all.filter(({ isInMainTable }) => isInMainTable));
   checkPool({
     pool: parseSubnet(pool).cidr,

@@ -332,8 +332,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Like {@linkcode outage}, but takes a snapshot of the cluster's state that already includes the probe
-   * results and the backups.
+   * Predicts what happens next to the workloads of the unreachable nodes. Unlike for {@linkcode outage}, the
+   * snapshot of the cluster's state must already include the probe results and the backups.
    */
   async #outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
     const workloads = strandedWorkloads(snapshot);

@@ -158,8 +158,8 @@ async function rollOutAgain(
     cause: "recovery",
     previous: base.key,
   });
-  // Give the recovered application a rollout state with no serving replicas. Keep the list of completed jobs,
-  // so that they do not run again.
+  // Start the recovered application with a rollout state in which no replica is serving yet. Carry over the
+  // list of completed jobs from the backup, so that they do not run again.
   const before = create(AppRolloutSchema, { revision, phase: "done", completedIds, failures });
   const addresses = applicationAddresses(name, value.services.map(({ service }) => service!))
     .map(({ kind, value }) => `${kind}/${value}`);

@@ -323,9 +323,9 @@ function describing(
   return {
     volumes,
     origins: stored.origins.filter(({ volume }) => hasDocker || isDescribed(volume)),
-    // Keep the entries that mark a volume's data as outdated, if the volume still exists. Another application
-    // may use that volume. The entry keeps it from running on the outdated data, and from copying that data
-    // over the newer data in Docker.
+    // A volume is marked as outdated after its data was migrated back to Docker. Keep that mark as long as
+    // the volume exists. Otherwise another application that uses the volume could run on the outdated data,
+    // or copy it over the newer data in Docker.
     outdated: Object.fromEntries(
       Object.entries(stored.outdated).filter(([name, id]) => isDescribed(name) || existingIds.has(id)),
     ),

@@ -79,8 +79,9 @@ export class NodeRemoval {
       announcement.use(local.announceRemoval());
       yield* this.#moveData();
     } finally {
-      // Release the cluster-wide removal lock now, because this node could not do so once its membership has
-      // ended. From here on, its announcement that it is being removed keeps other removals from starting.
+      // Release the cluster-wide lock on node removals now, because this node cannot release it after it has
+      // left the cluster. Other removals still cannot start, because this node has announced that it is being
+      // removed.
       await lock.release();
     }
     this.#checkWanted();

@@ -7,9 +7,9 @@ export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
  * Returns the replicas of a service that get new connections from the workload `caller`; see {@linkcode
  * readiest}.
  *
- * During an update, old and new replicas run side by side. A caller of the new revision then reaches only the
- * new replicas, even if they are not ready. The exception is a caller that already serves requests, as in a
- * rolling update. It keeps using the old replicas until a new one is ready or selected.
+ * During an update, old and new replicas run side by side. A caller that belongs to the new revision reaches
+ * only the new replicas, even if they are not ready. But if that caller already serves requests, as in a
+ * rolling update, it keeps using the old replicas until a new one is ready or has been selected to serve.
  */
 export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
   const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined)

@@ -23,7 +23,7 @@ export const PROXY_VARIABLES = { DENO_DIR: "/dev/null", DENO_NO_UPDATE_CHECK: "1
 /** Options of unshare(1). */
 const NAMESPACES = ["--mount", "--ipc", "--pid", "--fork"];
 const COMMAND_TIMEOUT_MS = 120_000;
-/** From <fcntl.h>. */
+/** Constants of fcntl(2), from <fcntl.h>. */
 const F_SETFD = 2, FD_CLOEXEC = 1;
 
 /**

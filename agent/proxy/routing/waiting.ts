@@ -168,7 +168,7 @@ class Queue {
   readonly #trying = new Set<Wait>();
   readonly #interval = setInterval(() => this.#tick(), RETRY_MS);
   #refill?: ReturnType<typeof setTimeout>;
-  /** Whether an attempt has failed in the current interval. */
+  /** Whether a request has failed, and was added to this queue, in the current retry interval. */
   #hasFailed = false;
   #released = 0;
 

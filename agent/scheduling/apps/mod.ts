@@ -484,13 +484,15 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "excludedFolders privateLabels"),
         isListed: "refused",
       }),
-      // A scoped token may send any values in the stored project's fields. Only the command `checkout` reads
-      // them, and it does not trust them.
+      // The project's files are stored with a deployment. A token with a limited scope may send any values in
+      // these fields, because only the command `checkout` reads them, and that command treats them as
+      // untrusted.
       rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
-      // The volume names need no check, because the handler considers only the application's own volumes.
+      // A token with a limited scope may send any volume names here, because the handler ignores volumes that
+      // do not belong to the application.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
       rules(GetTranslatedRoutesRequestSchema, { application: ownApplication }),

@@ -73,7 +73,10 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** See `DeployRequest.pending_grants`. */
+  /**
+   * Grants, such as "host-network", that the client will give the application before it deploys. A dry run
+   * assumes that they exist. See `DeployRequest.pending_grants`.
+   */
   pendingGrants?: readonly string[];
   /** The name of the node on which each service should start, by service name. */
   sourceNodes?: ReadonlyMap<string, string>;

@@ -85,8 +85,9 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "the volumes that move with it have changed");
       }
-      // Block access to the volumes' managed directories until the workload has been stopped for the move.
-      // After that, the stopped workload's lease keeps the volumes from being mounted there.
+      // Keep programs on the host from writing to the volumes' managed directories while the workload is
+      // being stopped for the move. Once it has stopped, the volumes are not mounted at those directories for
+      // as long as the move holds the workload.
       using _sealed = await volumes.copies.managedDirectories?.sealPlain(names);
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },

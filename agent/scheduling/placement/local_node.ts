@@ -288,7 +288,8 @@ export class LocalNode {
         throw movingHere(id);
       }
       if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
-      // Remove the existing instance first. It was replaced while this node was down, or is being stopped.
+      // This node still has an old instance of the workload, which is being stopped or was replaced while
+      // this node was down. Remove it before starting the new instance.
       await manager.stop(id, { replaced: "a newer instance starts here" });
     }
     const ending = manager.list().find(({ phase, spec }) =>

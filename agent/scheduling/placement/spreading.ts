@@ -150,13 +150,14 @@ export class Spreading {
   }
 
   /**
-   * Returns the ids of the replicas that a replica should not share a node with. There are three sets, in
-   * order of priority: the other replicas of its service, the services whose names differ only in a number,
-   * and its stateful set. `ids` is the first set that is not empty, and `rest` has the members of the later
-   * sets.
+   * Returns the ids of the replicas that should not run on the same node as a given replica. They come from
+   * three sets, in order of priority:
+   * - the other replicas of its service
+   * - the replicas of services whose names differ from its own only in a number
+   * - the replicas in its stateful set
    *
-   * The priority matters, for example, for Redis and its Sentinels. They all have the same image, but above
-   * all two Sentinels must not share a node.
+   * `ids` is the first set that is not empty, and `rest` has the members of the later sets. For example,
+   * Redis and its Sentinels should all be spread out, but keeping the Sentinels apart matters most.
    */
   #siblings(application: string, id: string): { ids: string[]; rest: string[] } {
     const { apps, core } = this.#options;

@@ -482,8 +482,8 @@ export class BackupSchedule {
   }
 
   /**
-   * Schedules a workload's next backup, after a backup that was started elsewhere included its volumes at
-   * `atMs`.
+   * Postpones a workload's next periodic backup to one interval after `atMs`, because its volumes were
+   * included at that time in a backup that this schedule did not start.
    */
   included({ id, everyMs }: Scheduled, atMs: number): void {
     if (!this.#running.has(id)) this.#next.set(id, { atMs: atMs + everyMs, failures: 0 });

@@ -34,8 +34,9 @@ export async function recreateVolume(
   const backup =
     await (isOffsite ? offsite.openBackup({ id, name }, choice) : restorer.open({ id, name }, choice));
   const known = registers.records.get(id);
-  // Use the higher number of copies. The application may have been given more copies after this volume was
-  // deleted, and the next deployment infers that number from its volumes.
+  // Choose between the deleted volume's own mirror settings and those of the newest volume with the same
+  // name, and take the ones with more copies. The user may have raised the number of copies since, and the
+  // next deployment derives that number from the application's volumes.
   const wantedOf = (settings?: { wanted: number }) => settings?.wanted ?? 1;
   const own = known === undefined ? backup.mirroring : known.mirroring;
   const latest = registers.records.registers(name).sort((a, b) => a.createdAtMs - b.createdAtMs).at(-1)

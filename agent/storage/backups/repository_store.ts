@@ -44,7 +44,10 @@ const DISK_FULL = "the disk of the node is nearly full";
 const CATALOG = "catalog.json";
 /** Directory of incomplete files in a repository. */
 const DRAFTS = "drafts";
-/** Directory with the spare copies of the catalog, the configuration and the keys. */
+/**
+ * Directory with spare copies of a backup repository's catalog, configuration and keys, from which damaged
+ * originals are repaired.
+ */
 const SPARES = "spares";
 
 /** Change to a repository's catalog: a new or changed backup, ids of removed snapshots, and the time of a pruning. */

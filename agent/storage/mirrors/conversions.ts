@@ -265,8 +265,8 @@ export class Conversions {
       return void await primaryCopy.unmount();
     }
     if (await primaryCopy.fileSystem() === undefined) await primaryCopy.mount([]);
-    // Flush periodically to detect a stall. Nothing else supervises this mount, whose writes would otherwise
-    // hang forever.
+    // Flush the disk image periodically, to detect whether its writes have stalled. Nothing else monitors
+    // this temporary mount, so a stall would otherwise hang the conversion forever.
     const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => primaryCopy.flush(signal) };
     await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => primaryCopy.abort(), signal });
     if (!await primaryCopy.unmount()) throw failure("its copy cannot be written");

@@ -390,8 +390,9 @@ export class HeldVolume {
   }
 
   /**
-   * Hands the volume over to a mirror if this node keeps failing to mount it with `min_copies` copies. Does
-   * so only if at least `min_copies` other nodes with copies are live.
+   * Makes a mirror the volume's primary if this node keeps failing to mount the volume because it cannot
+   * write to enough mirrors for `min_copies`. Does so only if at least `min_copies` other nodes with copies
+   * are live.
    */
   async #leaveIfShort(error: unknown): Promise<void> {
     const { value } = this.mount;

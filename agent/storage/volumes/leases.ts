@@ -283,8 +283,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Returns when the earliest of these deadlines passes, taking the heartbeats so far into account. Never
-   * throws.
+   * Returns when a workload must stop because the earliest of these volume leases expires. Heartbeat writes
+   * that the mirrors have acknowledged extend a lease. Never throws.
    */
   async #endMs(deadlines: readonly Deadline[]): Promise<number> {
     const { fence, leaseMs, log } = this.#options;

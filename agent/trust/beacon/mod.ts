@@ -57,7 +57,7 @@ export interface Beacon extends Feature {
   ): Feature & { attestations: Attestations };
 }
 
-/** Opens this node's beacon. */
+/** Opens this node's beacon, the signed measurements that the node publishes about itself. */
 export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
   const { config, version, identity, engine, onChange, registry, log } = options;
   const { nodeName } = config;

@@ -78,8 +78,8 @@ export class HealthChecks implements AsyncDisposable {
     if (!isRunning) return;
     const check = healthCheck(spec.health, container.healthcheck);
     if (check === undefined) {
-      // The workload has no health check, but after a move it must still run for a minimum time before it
-      // gets requests. Mark its health as required, so that this wait is enforced.
+      // The workload has no health check. After a move, it must nevertheless run for a minimum time before it
+      // gets requests. `requireHealth` keeps requests away until that time has passed.
       workload.requireHealth();
       return this.#beginProbation(workload, container);
     }

@@ -61,7 +61,10 @@ export function allocationOf(
   };
 }
 
-/** The texts for {@linkcode WorkloadRecord.lastSleep}. */
+/**
+ * Texts that tell the user whether a workload kept its memory when it last slept. They are stored in
+ * {@linkcode WorkloadRecord.lastSleep}.
+ */
 export const lastSleep = {
   suspended: "suspended with its memory",
   resumed: "resumed with its memory",

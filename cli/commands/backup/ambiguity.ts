@@ -39,8 +39,9 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
     // Treat "permission denied" as "no such application". A token that may not see the application cannot
     // back it up either, so the argument must be meant as a subcommand rather than as an application's name.
     const isAbsent = [Code.NotFound, Code.PermissionDenied].includes(ConnectError.from(error).code);
-    // If the agent does not respond, it is unknown whether the word names an application. Assume the
-    // subcommand, except for `restore`, the one subcommand that replaces data.
+    // The command line is ambiguous only if an application has the same name as the subcommand. If the agent
+    // does not respond, assume that none has, and run the subcommand. Fail instead for `restore`, because it
+    // replaces data.
     if (isAbsent || word !== "restore") return;
     throw apiError("Cannot restore", api, error);
   }

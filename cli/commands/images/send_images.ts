@@ -164,7 +164,8 @@ export async function* savedImage(ref: string, signal: AbortSignal): AsyncGenera
       let reason = yield* output(program, args, signal);
       if (reason === undefined) {
         await arrange(`${dir}/${program}`);
-        // Without --sparse: agents ignore sparse entries, and file systems such as ZFS can report new files as sparse.
+        // Do not pass --sparse to tar. Agents ignore sparse entries in an archive, and file systems such as
+        // ZFS can report newly written files as sparse.
         reason = yield* output("tar", ["--create", "--file=-", `--directory=${dir}/${program}`, "."], signal);
       }
       if (reason === undefined) return;

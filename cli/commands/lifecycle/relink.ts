@@ -66,9 +66,11 @@ interface Relink {
 }
 
 /**
- * Points the services' mounts at the current targets of their declared paths, effective from the next start.
- * Throws {@linkcode CommandError} or `UsageError` before changing anything if a service could not start with
- * a new target, would lose a file system that has been unmounted, or lacks consent.
+ * Resolves the symbolic links in the services' bind-mount paths again, and mounts the new targets from the
+ * next start on.
+ *
+ * Throws {@linkcode CommandError} or `UsageError`, and changes nothing, if a service could not start with a
+ * new target, if a file system that it uses has been unmounted, or if the user does not approve a new target.
  */
 export async function relinkMounts(restart: Restart): Promise<void> {
   const { application, options, action, api } = restart;

@@ -33,9 +33,8 @@ async function python({ netnsPath }: { netnsPath: string }, code: string): Promi
 const ask = (port = 80) =>
   python(client, `print(create_connection(("${virtual}", ${port})).recv(99).decode())`);
 /**
- * Makes the server container accept one connection, and tell the client its address. Only one is accepted, so
- * if the agent's port probe had opened a real connection, the client would get no answer and the test would
- * fail.
+ * Makes the server container accept a single connection, and respond with the client's address. If the
+ * agent's port probe wrongly opened a real connection, it would use up this one, and the test would fail.
  */
 const answer = (port = 80) =>
   python(server, `c, a = create_server(("", ${port})).accept(); c.send(a[0].encode())`);

@@ -50,8 +50,9 @@ export class RangeTombstone {
   ) {}
 
   /**
-   * Creates a range tombstone that summarizes `tombstones` and the `former` range tombstones of the same
-   * kind. `others` are the remaining records and tombstones of that kind.
+   * Creates a range tombstone, a single record that stands for many deleted records of one kind. It replaces
+   * the individual `tombstones` and the `former` range tombstones. `others` are the records and tombstones of
+   * that kind that it must not affect.
    */
   static of(
     tombstones: readonly SignedRecord[],

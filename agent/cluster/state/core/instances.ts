@@ -283,8 +283,8 @@ interface LosingInstance {
   runningMs: number | undefined;
   endedMs: number | undefined;
   /**
-   * When to check again whether the other node has confirmed that it still runs its instance of the workload.
-   * That instance ranks higher than the local duplicate.
+   * Before the local duplicate of a workload is stopped, the node with the higher-ranked instance must
+   * confirm that it still runs that instance. This is the time at which to check again for the confirmation.
    */
   confirmMs?: number;
 }

@@ -40,9 +40,8 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
   const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
   const registers = volumeRecords.registers().filter(({ name }) => !isNamedAfter(application, name));
-  // Version 0.4.0 did not store which volumes an application uses. Fall back on its record of host
-  // directories, which lists the volumes that were copied from Docker or backed up, but not which application
-  // declared them.
+  // Version 0.4.0 did not store which volumes an application uses. For such applications, fall back on the
+  // volumes that are recorded as copied from Docker or as backed up for the application.
   const recorded = registers.filter(({ id, name }) =>
     origins.some(({ volume }) => volume === name) || keptBackup?.volumeIds.includes(id)
   );

@@ -72,8 +72,9 @@ export class AppInventory {
     );
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
-    // Look for outdated volumes in the records of all applications. Another application that mounts the same
-    // volume may have migrated its data back to Docker.
+    // A volume is outdated if its data has been migrated back to Docker. Search the records of all
+    // applications for such volumes, because another application that mounts the same volume may have done
+    // that migration.
     const records = [...store.allDirectories()];
     const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({

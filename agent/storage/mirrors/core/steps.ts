@@ -236,9 +236,9 @@ export function recordComparison(primary: Primary, mirror: { id: string; isEqual
 }
 
 /**
- * Returns the update of a volume's replicated state that accepts the data of the mirror `id` as correct,
- * although that mirror was suspected of being damaged. No data is lost, because the primary's copy either
- * equals the mirror or is blank.
+ * Returns an update of the volume's replicated state that makes the data of the mirror `id` authoritative,
+ * although that mirror was suspected of being damaged. Nothing is lost by this, because the primary's copy is
+ * either equal to the mirror or blank.
  */
 export function continueFrom(primary: Primary, id: string): Update {
   return (current) => amend(primary, afterSwitch(current, [primary.copyId, id]))(current);

@@ -1,6 +1,6 @@
 /**
- * Steps 5 and 6 of `up`: call `AppService.Deploy`, and follow the rollout. The agent performs the rollout, so
- * it outlives the command.
+ * The final steps of `hypercore up`: call `AppService.Deploy`, and follow the rollout. The agent performs the
+ * rollout, which therefore continues if the command exits.
  */
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

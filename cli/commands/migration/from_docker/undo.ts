@@ -25,8 +25,9 @@ export async function returnToDocker(
   undoing: Undoing,
 ): Promise<boolean> {
   const { changes } = journal;
-  // Remove the migrated applications in reverse order. The ports of all of them are opened only once the last
-  // one has rolled out, so the last one tells whether clients may have used any of them.
+  // Remove the migrated applications from the cluster, last one first. No application's ports are opened
+  // until the last one has rolled out. So if the last one cannot have served clients, none of them can have,
+  // and the rollback is safe.
   for (const takeOver of changes.takeOvers.toReversed()) {
     if (await discard(takeOver, { ...undoing, journal })) continue;
     await undoing.io.err(

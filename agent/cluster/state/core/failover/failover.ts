@@ -297,8 +297,9 @@ export class Failover implements RescheduleView {
     const view = this.#context.table.get(best.nodeId);
     const isEvicted = this.#isEvicted(best);
     const failedMs = isEvicted ? 0 : (absent ?? view)?.deadMs;
-    // Decide as if the failed node had already stopped writing to its mirrors. If it is in fact still
-    // writing, `isAllowed` delays the failover later.
+    // Decide whether the workload can fail over, assuming that the failed node has stopped writing to the
+    // mirrors of the workload's volumes. If the node is in fact still writing, a later check in `isAllowed`
+    // delays the failover.
     const failover = this.#decide(best.state, {
       agent: failedMs === undefined ? "stopped" : "failed",
       writes: "ceased",
