@@ -61,14 +61,15 @@ export class RootAccess {
   }
 
   /**
-   * Returns the allowlist entry that a mount still needs, or undefined if it needs none.
+   * Returns the entry that must be added to the node's allowlist of host paths to permit a mount, or
+   * undefined if the mount is already permitted.
    *
-   * Also returns undefined if the user cannot allow the path at a confirmation prompt. That applies to a path
-   * that goes through a link which a workload controls, or that contains the cluster's keys. A read-only
-   * mount of `/` is an exception, because most monitoring agents need it. The prompt warns about it, and
+   * Also returns undefined for paths that are too dangerous to offer at a confirmation prompt: paths that
+   * contain the cluster's keys, or go through a symbolic link that a workload controls. A read-only mount of
+   * `/` is offered nevertheless, because most monitoring agents need it. The prompt warns about it, and
    * `checkMountRole` lets only administrators control such a service.
    *
-   * With `allowsSetuid`, a writable path without links also needs an entry that allows setuid files in it.
+   * With `allowsSetuid`, a writable path without links needs an entry that also allows setuid files.
    */
   async missingEntry(
     mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean; allowsSetuid?: boolean },

@@ -106,9 +106,9 @@ export interface FailoverFacts {
   /** Requests of the other workloads that share volumes with this one. */
   group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "routing" | "sleepAfterMs">[];
   /**
-   * Set if the workload depends on other services. The value is `moved` if a replica of such a service has
-   * changed its address since the agent on the workload's node was last heard from. The workload then cannot
-   * reach that replica, because only the agent updates addresses.
+   * Absent unless the workload depends on other services. `moved` means that one of their replicas has
+   * changed its address since the agent on the workload's node became unreachable. The workload then cannot
+   * reach that replica, because only the agent could give it the new address.
    */
   dependencies?: "unmoved" | "moved";
   /**

@@ -39,9 +39,9 @@ export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
  */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
 /**
- * A measurement of a workload's disk usage counts as long if it takes at least this many milliseconds. All
- * long measurements on a node together get only the share of time that {@linkcode SLOW_FACTOR} allows for a
- * single one, so the pauses between them are stretched.
+ * A measurement of a workload's disk usage counts as long if it takes at least this many milliseconds. Long
+ * measurements are spaced out, so that all of them together take only the fraction of the node's time that
+ * {@linkcode SLOW_FACTOR} sets.
  */
 const LONG_MS = 1_000;
 /** Minimum delay before retrying a failed measurement, in milliseconds. */

@@ -15,7 +15,7 @@ export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
   onConnect?: (close: () => void) => void;
 }
 
-/** An HTTP/2 connection to an agent, which the first call opens. */
+/** A client for an agent's API over HTTP/2. It connects when the first call is made. */
 export interface Http2Api {
   transport: Transport;
   request(path: string, headers: Record<string, string>): Promise<ClientHttp2Stream>;

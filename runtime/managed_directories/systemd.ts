@@ -99,7 +99,8 @@ async function dueMounts(): Promise<DueMount[]> {
 }
 
 async function runAfter({ unit, needsNetwork }: DueMount, service: string): Promise<void> {
-  // Write a unit file, because systemd 257 rejects JobTimeoutSec from systemd-run.
+  // Creates and starts a one-shot systemd service that runs before `units`. It is written as a unit file,
+  // because systemd 257 rejects JobTimeoutSec from systemd-run.
   const runBefore = async (units: readonly string[]) => {
     const name = `hypercore-folders-${crypto.randomUUID()}.service`;
     const text = `[Unit]

@@ -157,8 +157,8 @@ export interface FileSystemState {
   /** Whether this node can grow the file system while it is mounted. */
   growsMounted: boolean;
   /**
-   * The ext4 journaling mode (`data=`) of the mount. Absent for a mount made by release 0.4.0, which gives
-   * the guarantees of neither mode.
+   * The ext4 journaling mode (`data=`) of the mount. Absent if release 0.4.0 has mounted the volume, in which
+   * case no mode's guarantees can be assumed.
    */
   dataMode?: DataMode;
 }

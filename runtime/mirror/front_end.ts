@@ -276,8 +276,8 @@ export class FrontEnd {
    * end) has started with the larger size.
    */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
-    // Read a sector first. The daemon reconnects to the new back end (the daemon that replicates the volume),
-    // and learns its size, only when it has a request to forward.
+    // Read one sector, to make the QEMU daemon that provides the block device reconnect to the new
+    // replicating daemon and learn the new size. It reconnects only when it has a request to forward.
     await run(["dd", `if=${this.side}`, "of=/dev/null", "count=1"], { signal });
     await this.session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),

@@ -59,8 +59,9 @@ export async function seedVolume(path: string, options: SeedOptions): Promise<vo
   else {
     await Deno.mkdir(image);
     await Deno.mkdir(links);
-    // The kernel limits the length of mount options, so the layers get short names. A read-only overlay needs at least two layers, so an
-    // empty one is added.
+    // Refer to the image layers by short symbolic links, because the kernel limits the length of the
+    // overlay's mount options. Also add an empty directory as a layer, because a read-only overlay needs at
+    // least two.
     for (const [index, directory] of [...found, image].entries()) {
       await Deno.symlink(directory, `${links}/${index}`);
     }

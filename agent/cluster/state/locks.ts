@@ -190,8 +190,8 @@ export interface LockRequest {
   /** Duration of the lease, in milliseconds. Zero releases the lock. */
   leaseMs: number;
   /**
-   * Id of the node whose state was changed under this lock; empty if there is none. Set only in the request that releases the
-   * lock.
+   * When the lock is released: the id of the node whose published state the lock's holder has changed, so
+   * that the next holder can fetch that state first. Otherwise empty.
    */
   nodeId: string;
 }

@@ -60,9 +60,9 @@ export interface SerfMemberOptions {
   /** Reports whether a participant in gossip is an admitted member of the cluster. */
   isMember: (participant: ClusterMember) => boolean;
   /**
-   * Returns whether another member may really have the same name as this node. If not, and this node loses
-   * Serf's vote on a name conflict, it ignores the result after {@linkcode NAME_DISPUTE_MS}, because anyone
-   * with the gossip key can forge such a vote.
+   * Returns whether another member could really have the same name as this node. Serf resolves a name
+   * conflict by a vote, which anyone with the gossip key can forge. So if this returns false, a lost vote is
+   * ignored after {@linkcode NAME_DISPUTE_MS}.
    */
   mayShareName: () => boolean;
   /** Returns the ids of all members; undefined if nodes can take part without enrolment. */

@@ -64,7 +64,7 @@ export class Subnets {
   readonly #changing = new Mutex();
   /** The problems that the last check found, remembered so that each is reported only once. */
   #problems = new Set<string>();
-  /** Absent until {@linkcode follow} is called. */
+  /** Access to the rest of the cluster. Absent until {@linkcode follow} is called. */
   #cluster?: SubnetCluster;
   /** Cached number of free subnets of this node's size. Cleared when the claims change. */
   #freeSubnets?: number;

@@ -19,7 +19,10 @@ import { isHash } from "../../storage/backups/repository.ts";
  * ignored.
  */
 export const SNAPSHOT_HOST = "hypercore";
-/** Number of characters by which a tag refers to a snapshot, as in restic's listings. */
+/**
+ * Length of a shortened restic snapshot id, as restic lists it. Snapshot tags use this form to refer to other
+ * snapshots.
+ */
 const SHORT_ID = 8;
 const DAY_MS = 86_400_000;
 

@@ -329,8 +329,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Like `#ask`, but also calls the older proxy processes that are being replaced, because their remaining
-   * requests use the same workloads.
+   * Calls a method on the current proxy process, and on older proxy processes that are still finishing their
+   * requests to the same workloads.
    */
   #askAll<Name extends CrossVersionCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
     return Promise.all([this.#ask(name, ...args), this.#keeper.predecessors.call(name, ...args)]);

@@ -165,7 +165,10 @@ export class PublishedUdp {
   /** Sockets of the node's addresses; empty unless the port listens on a wildcard address. */
   readonly #byAddress = new Map<string, UdpPort>();
   readonly #main: UdpPort;
-  /** Address families that have a socket for each address. */
+  /**
+   * The IP address families for which a separate socket is bound to each of the node's addresses. Empty
+   * unless the port listens on a wildcard address.
+   */
   #families: readonly string[];
 
   /** Binds the port. Throws an Error if that fails. `serve` is called with each new client. */

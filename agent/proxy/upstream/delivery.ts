@@ -3,10 +3,11 @@
 // `afterFailure` before each retry.
 
 /**
- * How much of a request has been sent on the current connection. A request that is completely in memory goes
- * from `unsent` through `writing` to `written`. A request whose body is still arriving from the client goes
- * from `streaming` to `streamed`. Another node first gets only the head of such a request, and the state is
- * `writing` until that node asks for the body.
+ * How much of a request the proxy has sent to the upstream on the current connection.
+ *
+ * A request that is completely in memory goes from `unsent` through `writing` to `written`. A request whose
+ * body is still arriving from the client goes from `streaming` to `streamed`. If the upstream is another
+ * node, such a request is `writing` at first, because its body is sent only when that node asks for it.
  */
 export type Delivery =
   /** The upstream has certainly received nothing. */

@@ -276,8 +276,8 @@ export class OfferRanking {
   }
 
   /**
-   * Returns whether another eligible node ranks at least as high as `nodeId` apart from load, and so could
-   * become the better choice if `nodeId` had more workloads.
+   * Returns whether another eligible node is at least as suitable for the workload as `nodeId`, if load is
+   * ignored. Only then could a higher load on `nodeId` change which node is chosen.
    */
   hasAlternative(nodeId: string): boolean {
     return this.eligible().some((id) => id !== nodeId && this.#comparePrecedence(id, nodeId) <= 0);

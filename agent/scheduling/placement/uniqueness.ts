@@ -84,9 +84,10 @@ export class Uniqueness {
   }
 
   /**
-   * Locks names, domains, ports and volumes for a workload or an application (see {@linkcode applicationId}), and yields each
-   * lock as it is granted. HTTP ports are only checked, because workloads can share them. Throws like
-   * {@linkcode Uniqueness.lock}.
+   * Takes cluster-wide locks on the names, domains, ports and volumes that a workload or an application is
+   * about to use, and yields each lock as it is granted. HTTP ports are checked but not locked, because
+   * workloads can share them. Throws the errors of {@linkcode Uniqueness.lock}. For an application, `id` is
+   * its {@linkcode applicationId}.
    */
   async *lockAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
     this.#checkDomains(addresses);

@@ -32,8 +32,9 @@ export interface ReconcilerOptions {
   manager: Pick<WorkloadManager, "list">;
   apps: {
     /**
-     * Returns whether the application's stored deployment mounts this volume. A migration from Docker counts
-     * only once its rollout has succeeded, because it can be undone until then.
+     * Returns whether the application is deployed with a service that mounts this volume. Returns false
+     * during a migration from Docker until its rollout has succeeded, because the migration can still be
+     * undone.
      */
     servesWith(application: string, directory: { volume: string }): boolean;
   };

@@ -182,8 +182,8 @@ export class CopyNodes {
   }
 
   /**
-   * Asks a node for its free space. Only if it responds and has too little is it asked again, with time to
-   * delete unused images.
+   * Asks a node how much free disk space it has for a volume's copy. If that is less than `neededBytes`, asks
+   * again, and lets the node delete unused images first.
    */
   async #probe(
     { id: copyId, nodeId }: { id?: string; nodeId: string },

@@ -502,8 +502,8 @@ export class VolumeCopies implements AsyncDisposable {
     }
     if (primaries.length > 0) return { volume, reason: `is on node "${primaries[0].nodeName}"` };
     if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
-      // Ask other members first, because a machine that joins with its old volumes may not have received any
-      // record yet.
+      // The volume is on this disk, but this node has no cluster record of it. Ask other members before
+      // registering it as new, because a node that has just joined may not have received the records yet.
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
       if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
     }

@@ -31,7 +31,8 @@ export async function attach(
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   try {
-    // The terminal mode must be known before the session starts.
+    // Find out whether the workload has a TTY and an open stdin, because the session must be set up
+    // accordingly.
     const { workload } = await api.client(WorkloadService).inspect({ id });
     const tty = workload?.sourceRequest?.tty === true;
     const stdin = options.stdin && workload?.sourceRequest?.stdin === true;

@@ -14,8 +14,8 @@ interface ListOptions extends ClientOptions {
   allApps?: true;
   all?: true;
   /**
-   * Docker container states to list, such as `running`. They come from `--status` here, and from `--filter`
-   * in `filter`.
+   * Values of `--status`: list only workloads in these Docker container states, such as `running`. States
+   * given with `--filter` are in the field `filter`.
    */
   status?: string[];
   filter?: string[];

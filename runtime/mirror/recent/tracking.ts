@@ -30,7 +30,10 @@ const RENEWAL_BYTES = 8 << 20;
  * mirrors.
  */
 interface Served extends CallLimits {
-  /** Unique name of this replicating daemon; see {@linkcode RecentWrites.backEnd}. */
+  /**
+   * Unique name of the QEMU daemon that currently replicates the volume's writes to the mirrors; see
+   * {@linkcode RecentWrites.backEnd}.
+   */
   backEnd: string;
   /** Number of bytes that were written to the volume since it was mounted. */
   writtenBytes: number;

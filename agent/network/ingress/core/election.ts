@@ -8,7 +8,10 @@ import { MAX_UNREACHED } from "./limits.ts";
 export const FITNESS = {
   /** The node is starting or stopping, or has no majority or no network link. */
   unfit: 0,
-  /** The node can serve clients, but is drained or unhealthy. */
+  /**
+   * The node could act as the ingress, but is drained or unhealthy, so it is chosen only if no other node is
+   * ready.
+   */
   lastResort: 1,
   ready: 2,
 } as const;

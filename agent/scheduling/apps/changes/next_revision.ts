@@ -33,8 +33,8 @@ export interface NextRevision {
   /** False if the change has no effect on the services. `revision` is then the current desired revision. */
   isNew: boolean;
   /**
-   * The Compose files that the client has sent. Set only if `isNew` is false. For a new revision, they are
-   * part of `contents`.
+   * The Compose files that the client has sent, if they must be stored although no new revision is created
+   * (`isNew` is false). A new revision has them in `contents`.
    */
   project?: Content;
 }

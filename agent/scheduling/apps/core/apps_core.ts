@@ -287,7 +287,8 @@ export class AppsCore {
       return (view.hasQuorum || Math.abs(nowMs - rollout.atMs) < MINORITY_CONTROL_MS) && isFirst();
     }
     const { writer, counter } = isBegun ? rollout : view.origin(application)!;
-    // Another node may be rolling out a newer revision that this node has not received yet.
+    // Do not start this rollout if a more recent rollout record has just arrived. Another node may be rolling
+    // out a newer revision that this node has not received yet.
     if (!isBegun && rollout && rollout.counter > counter && Math.abs(nowMs - rollout.atMs) < ARRIVAL_MS) {
       return false;
     }

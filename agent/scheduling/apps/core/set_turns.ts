@@ -86,8 +86,9 @@ export class SetTurns {
   }
 
   /**
-   * Returns whether these obsolete replicas may stop now. If so, the other members of their stateful sets
-   * must wait until the replacements are up.
+   * Returns whether these replicas of an old revision may be stopped now. Members of a stateful set are
+   * updated one at a time. So if the result is true, the set's other members must wait until the replacements
+   * of these replicas are up.
    */
   take(instances: readonly ListedInstance[]): boolean {
     const working = instances.filter(works);

@@ -261,8 +261,9 @@ export class StartPlan {
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
-    // `halted` records the node on which a rollout stopped the old replica, and is kept even if that rollout
-    // fails. Ignore the recorded node if the replica has run again since, because its volumes may have moved.
+    // `halt` records the node on which a rollout stopped the old replica. That record is kept even if the
+    // rollout fails, so it can be outdated: if the replica has run again since, its volumes may be on another
+    // node.
     const hasRunAgain = halt !== undefined &&
       (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;

@@ -27,7 +27,7 @@ const STEP_MS = 100;
  * healthy, and until a "large" image is pulled.
  */
 const [RUNNING_MS, HEALTHY_MS, SLOW_MS, PULL_MS] = [300, 500, 10_000, 2 * READY_MS];
-/** Time from the start of a replica with an "initial" image until it can be used, in milliseconds. */
+/** Simulated startup time of a replica whose test image has the tag "initial", in milliseconds. */
 const INITIAL_MS = 60_000;
 /** Time from the failure of a node until its replicas are rescheduled, in milliseconds. */
 const RESCHEDULE_MS = 2_000;

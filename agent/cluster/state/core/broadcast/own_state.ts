@@ -186,12 +186,12 @@ export class OwnState {
   }
 
   /**
-   * The current minimum interval between publications of this node's load metrics (beacon data), in
-   * milliseconds. The interval normally grows with the cluster's size.
+   * The current minimum interval between publications of this node's load metrics, in milliseconds. It
+   * normally grows with the cluster's size.
    *
-   * If the gossip queue has drained, the shortest interval applies instead, because placement policies reject
-   * nodes by their published queue length. A growing queue waits for the full interval, because publishing it
-   * would lengthen the queues of all nodes.
+   * One metric is the length of the gossip queue, and placement policies reject nodes with a long queue. So
+   * if the queue has become much shorter than its published length, the shortest interval applies. A longer
+   * queue is not published early, because that would add to the queues of all nodes.
    */
   get #quietIntervalMs(): number {
     const hasDrained = (this.#header.beacon?.queueDepth ?? 0) - this.#queueDepth >= DRAINED_MESSAGES;

@@ -160,8 +160,8 @@ export class Heartbeats {
     content: Omit<MessageInitShape<typeof DirectMessageSchema>, "$typeName">,
   ): void {
     const { own } = this.#context;
-    // Send nothing before the first state is published. Other nodes would fetch a state that lacks this
-    // node's workloads.
+    // Send no heartbeat before this node has published its first state. A heartbeat would make other nodes
+    // fetch this node's state, which does not list its workloads yet.
     if (nodeIds.length === 0 || own.at.version === 0n) return;
     const message = create(DirectMessageSchema, { heartbeat: own.heartbeat(), ...content });
     this.#context.emit({ kind: "direct", nodeIds, payload: toBinary(DirectMessageSchema, message) });
