@@ -34,7 +34,7 @@ export class CallLimits {
   readonly #open: Pick<OpenCalls, "countOf">;
   readonly #nowMs: () => number;
 
-  /** `nowMs` is a monotonic clock. */
+  /** `open` counts each token's open calls. `nowMs` returns monotonic time, in milliseconds. */
   constructor(open: Pick<OpenCalls, "countOf">, nowMs = () => performance.now()) {
     this.#open = open;
     this.#nowMs = nowMs;

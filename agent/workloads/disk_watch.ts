@@ -79,7 +79,7 @@ interface Watched {
   guard: DiskGuard;
 }
 
-/** State of the measurements of a workload. */
+/** The latest and the pending measurement of a workload's disk usage. */
 interface Measured {
   /**
    * The workload's change counter (`version`) when its disk usage was last measured. If the counter has

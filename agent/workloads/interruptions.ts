@@ -15,7 +15,7 @@ import type { Workload } from "./workload.ts";
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
 const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
-/** Poll interval while the new process starts, in milliseconds. */
+/** How often a restart checks whether the workload's new process is running, in milliseconds. */
 const POLL_MS = 50;
 
 /** Timeout and poll interval of {@linkcode awaitUsers}, in milliseconds. */

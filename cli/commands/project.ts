@@ -16,7 +16,9 @@ import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
 import { awayDirectory } from "./away_directory.ts";
 import { homeOfSudoUser } from "./sudo_user.ts";
 
-/** The command for which names are resolved. */
+/**
+ * The context of a CLI command that is needed to resolve the service and application names in its arguments.
+ */
 export interface Lookup {
   options: ClientOptions;
   io: Io;

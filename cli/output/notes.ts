@@ -37,7 +37,7 @@ export interface Merging {
   sentence(subjects: string): string;
 }
 
-/** A line for the user, and the notes that were merged into it. */
+/** One line of output that combines several notes. `notes` are the original notes. */
 export interface MergedNote extends Note {
   notes: readonly Note[];
 }

@@ -95,8 +95,8 @@ export class MergeRules {
   }
 
   /**
-   * Adds a node to the table as dead, with `sinceMs` as the time of its death. The caller then changes the state to `alive`. Reuses
-   * the node's record if Serf has kept it.
+   * Adds a node to the member table, initially in the state `dead` since `sinceMs`, so that the caller can
+   * handle it like any node that becomes alive. Reuses the node's earlier record if Serf has kept it.
    */
   #create(aliveRecord: AliveRecord, sinceMs: number): Node {
     const { table, delegate } = this.#ctx;

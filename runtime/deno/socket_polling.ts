@@ -20,9 +20,9 @@ export function pollSocketsEveryTurn(): void {
     Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
     executeAgain();
   } finally {
-    // Unset the variable, so that only the main thread polls its sockets in every turn and worker threads
-    // keep Deno's default. Workers cannot starve their sockets: nearly all of their work comes from sockets,
-    // so without polling they soon become idle, and an idle thread polls.
+    // Unset the variable again, so that it affects only the main thread, which then polls its sockets in
+    // every turn of the event loop. Worker threads do not need that. Nearly all of their work comes from
+    // sockets, so they soon become idle, and an idle thread polls anyway.
     Deno.env.delete(POLL_INTERVAL_VARIABLE);
   }
 }

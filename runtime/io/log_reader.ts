@@ -86,7 +86,7 @@ async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncG
     }
     if (changes === undefined || log.removed) break;
     if ((await file.stat()).size < position) {
-      // Another program has truncated the file.
+      // Another program has truncated the log file, so discard the buffer and read from the start.
       filled = 0;
       position = await file.seek(0, Deno.SeekMode.Start);
       continue;

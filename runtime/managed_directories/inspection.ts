@@ -11,9 +11,9 @@ import { DISK_ENTRIES } from "../volumes/names.ts";
 interface Inspecting {
   mounts: ManagedMounts;
   /**
-   * The directory that the managed directory has replaced, already opened. Set only if that directory is the
-   * mount point of a file system. The managed directory is mounted on top of it, so it can no longer be
-   * reached by a path.
+   * Open handle of the old directory that the managed directory has replaced. Set only if the old directory
+   * is the mount point of a file system. In that case the managed directory is mounted on top of it, so no
+   * path leads to it.
    */
   below?: ForeignFile;
   log: Log;
@@ -62,8 +62,9 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   using after = open();
   await listEdits(after, { ...search, list, earlier, ignoresRenames: true });
   const { examples, ...counts } = await summarizeEdits(list);
-  // Report edits only if the replaced directory contains files. An empty one, such as one that `hypercore
-  // checkout` created, has nothing that could be missing from the volume.
+  // Report files that were edited after the copy into the volume only if the old directory contains any
+  // files. An empty one, such as one that `hypercore checkout` created, has nothing that the volume could
+  // lack.
   const isEdited = examples.length > 0 && !await isEmptyDirectory(after.path);
   await store.update(managed, isEdited ? { lateChanges: examples, lateEdits: counts } : { lateChanges: [] });
   await removeAll(earlier);

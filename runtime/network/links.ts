@@ -207,9 +207,9 @@ export class VethLinks {
     }
     if (listing.interfaces.length > 0) {
       if (hasIpv6) await this.#writeSysctl(`ipv6/conf/${hostInterface}/disable_ipv6`, "0");
-      // Configure the container's end of the veth pair first. If the agent is killed in between, the next
-      // agent checks only the host's end, and must find the link incomplete. A virtual machine configures its
-      // own end.
+      // Configure the container's end of the veth pair before the host's end. After a crash, the next agent
+      // checks only the host's end to decide whether the link is complete. Skip this for a virtual machine,
+      // which configures its own end.
       if (hasIpv6 && !tap) await this.#addContainerIpv6(link, netnsPath);
       const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link, hasIpv6)];
       await this.#ip(`restore interface "${hostInterface}"`, { commands });

@@ -105,7 +105,10 @@ export class ByteStreams {
     return promise;
   }
 
-  /** Opens the stream that a node expects. Throws `unavailable` if the node cannot be reached. */
+  /**
+   * Opens a byte stream to another node, using the ticket that this node has received from it. Throws
+   * `unavailable` if the node cannot be reached.
+   */
   async open(
     nodeId: string,
     { ticket, certificate }: StreamTicket,

@@ -237,7 +237,7 @@ const COMMAND_MS = 600_000;
 const MAX_REASON_LENGTH = 300;
 
 export interface DnsChange {
-  /** Path of the operator's program. */
+  /** Path of the operator's program that creates and removes the DNS record. */
   program: string;
   /** Domain to validate, without `*.`. */
   domain: string;

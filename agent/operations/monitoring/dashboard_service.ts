@@ -82,7 +82,8 @@ class ScopedChanges {
       workloads: metrics.workloads.filter(({ id }) => this.#ids.has(id)),
     });
     const metrics = changes.metrics.map(withoutOthers);
-    // All events are omitted, because they can concern any workload.
+    // Send no events to a client with a scoped token, because an event can mention workloads outside its
+    // scope.
     return { ...changes, workloads, goneWorkloads, events: [], metrics };
   }
 }

@@ -49,7 +49,7 @@ export class CuttingRelay implements AsyncDisposable {
         return forward(from, to, seededRandom(this.#random.int(1 << 30)));
       }));
     } catch {
-      // One side has reset the connection.
+      // Ignore the error, which means that one side has reset the connection.
     }
     [near, far].forEach(closeQuietly);
   }

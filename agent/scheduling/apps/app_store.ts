@@ -359,8 +359,8 @@ export class AppStore
       const counts = this.#current(name).flatMap((
         { copies = 0, services },
       ) => [copies, ...services.map(({ service }) => service!.template!.volumeCopies)]);
-      // Do not cache an empty result: an encrypted revision may become readable without any change to its
-      // record.
+      // No revision of the application is readable. Do not cache that, because an encrypted revision may
+      // become readable without any change to its record, which would leave the cache stale.
       if (counts.length === 0) return false;
       this.#hasCopies.set(name, counts.some((count) => count > 1));
     }

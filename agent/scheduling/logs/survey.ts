@@ -106,8 +106,8 @@ async function surveyNode(
       : (await network.client(NodeLogService, nodeId).list(wanted, { signal, timeoutMs: LIST_LOGS_MS })).logs;
     const logs = listed.flatMap(({ workloadId: id, createdMs, removedMs, ...owner }) => {
       const isRemoved = removedMs !== 0n;
-      // If the log's own name for a container that still exists does not match the selection, use the
-      // container's name from the cluster state, which can differ.
+      // Select a log by the name that is stored with it. If that name does not match and the container still
+      // exists, try the workload's current name in the cluster, which can differ.
       const name = selection.nameOf({ id, ...owner, isRemoved }) ??
         here.find((each) => each.id === id && !isRemoved)?.name;
       const times = { createdMs: Number(createdMs), removedMs: Number(removedMs) || undefined };

@@ -262,7 +262,10 @@ export interface TransferCallsOptions {
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
 }
 
-/** Implements {@linkcode TransferPeers} with calls to nodes. */
+/**
+ * Asks other nodes about the transfer of workloads and volumes in a move. Implements {@linkcode
+ * TransferPeers} with RPCs.
+ */
 export class TransferCalls implements TransferPeers {
   readonly #options: TransferCallsOptions;
 

@@ -59,7 +59,7 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
     const { images, imageRecords, node } = this.#options;
     const loaded = await images.load(archive, options);
     for (const { name, digest } of loaded) {
-      if (name.includes("@")) continue; // Only tags are recorded. A name with a digest already identifies its image.
+      if (name.includes("@")) continue; // only tags need a cluster record, because a name with a digest already identifies its image
       await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name, isFromAdmin });
     }
     return loaded;

@@ -113,8 +113,9 @@ export function copyService(
     },
     async create(copy, call) {
       const value = await learn(copy);
-      // Create the file for a new mirror only if the request is from the volume's current epoch. An older
-      // request can no longer add the mirror to the volume, so the file might never be used or cleaned up.
+      // Create the file for a new mirror only if the request has the volume's current epoch (term of its
+      // primary). A request from an earlier epoch can no longer add the mirror, so the file might never be
+      // used or cleaned up.
       const canBeAdded = hasImage(value) && isSameEpoch(value, copy.register!);
       const isWanted = canBeAdded || stagedOf(value).some(({ id }) => id === copy.id);
       if (value.holder !== callerOf(call).nodeId || !isWanted) throw outdated(value);

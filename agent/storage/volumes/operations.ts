@@ -66,7 +66,7 @@ export class VolumeOperations {
 /** Measures how fast a count of bytes has grown lately. Without new counts, the rate falls to zero. */
 class RateMeter {
   bytes = 0;
-  /** The samples, oldest first. Only the oldest may be outside the averaging window. */
+  /** Samples of the byte count, oldest first. All but the oldest are within the last `WINDOW_MS`. */
   #samples: { bytes: number; atMs: number }[];
 
   constructor(nowMs: number) {

@@ -89,7 +89,7 @@ export async function install(
   const read = reader(machine);
   const settings = read(SETTINGS_PATH);
   const present = await readAgentSettings(read);
-  await dataDirOf(machine); // This throws if the data directory's disk is not mounted.
+  await dataDirOf(machine); // called only because it throws if the data directory's disk is not mounted
   const chosen = options.dataDir === undefined
     ? {}
     : chooseDataDisk(options.dataDir, { machine, present: present.dataDir });

@@ -107,7 +107,10 @@ export class NodeSession implements AsyncDisposable {
     return parseLike({ version: "", isDone: false }, line);
   }
 
-  /** Installs the new file. Throws only if the outcome is unknown. */
+  /**
+   * Upgrades the remote node with the uploaded release file, and returns the outcome. Throws only if the
+   * outcome is unknown.
+   */
   upgrade(): Promise<Outcome> {
     return this.#runToEnd("upgrade", this.#hypercore(`upgrade ${this.#upload!.fileFlags}`));
   }

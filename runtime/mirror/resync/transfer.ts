@@ -58,8 +58,8 @@ const PAUSE_MS = 100;
 export interface Channel {
   readonly roundTripMs: number;
   /**
-   * Copies a slice of blocks. Returns how long the copying took in milliseconds, or undefined if it was
-   * canceled after `limitMs`.
+   * Copies a batch of blocks between the two copies of the volume. Returns the duration in milliseconds, or
+   * undefined if the batch was canceled because it exceeded its `limitMs`.
    */
   copy(slice: Slice): Promise<number | undefined>;
   /**

@@ -39,8 +39,9 @@ export function versionsFor(
 }
 
 /**
- * Returns the numbers (`bucket * PARTS + part`) of the bucket parts in which this node's records differ from
- * another member's.
+ * Compares this node's records with another member's by their digests. Records are hashed into buckets, and
+ * each bucket is split into `PARTS` parts. Returns the numbers (`bucket * PARTS + part`) of the parts that
+ * differ.
  */
 export function differingParts(table: RecordTable, split: readonly SplitBucket[]): number[] {
   const theirs = new Map(split.map(({ bucket, digests }) => [bucket, digests]));

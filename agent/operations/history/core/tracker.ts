@@ -112,9 +112,9 @@ export class IncidentTracker {
     // Record a failed update only if this node saw the rollout's state change. Other nodes, such as one that
     // has just joined, fetch the incident from their peers instead.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
-    // Record an incident for a failed rollout, unless the rollout's revision is the one that is already
-    // serving. In that case the rollout only adapts the application to a change of the nodes. It has not
-    // failed itself, but has inherited the status "failed" from an earlier update that is being rolled back.
+    // Record an incident for a failed rollout of a new revision. Skip a rollout of the revision that is
+    // already serving: it only adapts the application to added or removed nodes, and its status "failed" is
+    // left over from an earlier update.
     if (
       rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
     ) {

@@ -184,8 +184,8 @@ function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undef
 }
 
 /**
- * Returns the ways by which clients are known to reach a published port: floating IP addresses, or the
- * operator's ingress command. Each comes with the node to which it currently leads.
+ * Returns the known ingresses of a published port, that is, the floating IP addresses or the operator's
+ * ingress command through which clients reach it. Each includes the node to which it currently leads.
  */
 function ingressesOf({ hostAddress }: HostPorts, { live, ways }: ServiceContext): readonly Ingress[] {
   if (hostAddress === undefined) return ways;

@@ -42,8 +42,8 @@ export function worstStatus(findings: readonly Finding[]): Status {
 }
 
 /**
- * Returns a finding's text and remedy without its subject, so that they can be shared with similar findings
- * about other subjects.
+ * Returns the text and remedy of a health check's finding, without the name of the node or workload that it
+ * is about. Findings that then read the same can be shown as one.
  */
 export function sharedOf(finding: Finding): { text: string; remedy: string } {
   const { text, remedy } = finding.summary ?? finding;

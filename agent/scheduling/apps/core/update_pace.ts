@@ -1,4 +1,7 @@
-/** Which services are updated a few replicas at a time. See docs/explanations/applications.md. */
+/**
+ * Decides which services get a rolling update, which replaces a few replicas at a time, and at what pace. See
+ * docs/explanations/applications.md.
+ */
 
 import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";

@@ -91,8 +91,8 @@ export class OriginCopies {
   }
 
   /**
-   * Implements `AppService.CancelCopy`, which deletes the volumes into which a deployment has not finished
-   * copying data.
+   * Deletes the volumes into which a deployment has not finished copying data. Implements
+   * `AppService.CancelCopy`.
    */
   async cancel(request: CopyRequest, call: Call): Promise<void> {
     const { action, sources } = this.#accept(request, call);

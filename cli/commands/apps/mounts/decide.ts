@@ -82,8 +82,8 @@ export interface PathRow {
    */
   readonly folder?: string;
   /**
-   * Whether this is a bind mount (`real`) with a fallback: on other nodes, services get the copy that was
-   * made at the last deployment.
+   * Whether the path is a bind mount on its own node, while services on other nodes get a copy of its files
+   * from the last deployment.
    */
   readonly hasCopy: boolean;
   /** Why the path stays a plain bind mount although its services request mirrors or backups. */

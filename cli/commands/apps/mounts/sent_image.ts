@@ -1,4 +1,7 @@
-/** Sends a large read-only path as an image; see agent/spec/mounted_images.ts. */
+/**
+ * Packs a large read-only host path into a container image and uploads it, so that services can mount its
+ * files on any node. See agent/spec/mounted_images.ts.
+ */
 
 import { createHash } from "node:crypto";
 import { basename } from "node:path";

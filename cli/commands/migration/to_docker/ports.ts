@@ -1,6 +1,6 @@
 /**
- * Checks whether Docker can publish the ports of the migrating projects. The functions throw an Error if it
- * cannot.
+ * Checks that the host ports which Docker must publish are available, before projects are migrated back to
+ * Docker. The functions throw an Error if a port is not.
  */
 
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";

@@ -386,8 +386,8 @@ export class Failover implements RescheduleView {
     // Wait until the states of all live nodes are known, because one of them may already run the workload.
     if (isAbsent && !this.#context.knowsLiveNodes) return false;
     if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
-    // Warn about the missing majority here too. An agent that starts without a majority never loses one, so
-    // the usual warning would not appear.
+    // Warn if this node has had no majority since it started. The same warning is otherwise logged only when
+    // a majority is lost, which cannot happen to such a node.
     if (!rank.hasMajority && !this.#hasWarned) {
       const all = this.#context.headcount();
       if (!isMajority(all)) this.majorityLost(all);

@@ -75,7 +75,7 @@ export function conditionText(conditions: readonly Condition[]): string | undefi
   return conditions.map((each) => CONDITIONS[each].text).join(", and ") || undefined;
 }
 
-/** Returns advice for the operator on how to fix these conditions. */
+/** Returns advice for the operator on how to fix these faults of a node, such as a failing disk. */
 export function conditionRemedy(conditions: readonly Condition[]): string {
   return conditions.map((each) => CONDITIONS[each].remedy).join("; ");
 }

@@ -164,8 +164,8 @@ export class TemporaryUnavailability {
     const { instances, serving } = this.#options;
     const [first] = service.ids.flatMap((id) => instances.of(id));
     const replica = first?.state.sourceRequest?.replica;
-    // If no known rollout wants this replica, do not decide yet whether its service has served before. The
-    // record of the application's rollout may arrive later.
+    // If the replica belongs to no known rollout, postpone the decision whether its service has served
+    // before. The rollout's record may not have reached this node yet.
     if (replica !== undefined && !serving.isWanted(replica)) return;
     this.#unknown.delete(service);
     if (first === undefined || service.served.length > 0) return;

@@ -81,8 +81,8 @@ export async function planReachability(
       unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
     );
   const firewall = isLocal ? await readFirewall().catch(unknown("the firewall", NO_FIREWALL)) : NO_FIREWALL;
-  // If the node's subnet cannot be read, use the default one. That is harmless: the subnet is needed only to
-  // evaluate firewall rules, which such a user cannot read either.
+  // If the user lacks permission to read the node's subnet, use the default subnet. That is harmless: the
+  // subnet is needed only to evaluate firewall rules, which this user cannot read either.
   const { subnet } = await subnetsInUse({ dataDir: migration.options.dataDir }).catch(() => ({
     subnet: DEFAULT_SUBNET,
   }));
