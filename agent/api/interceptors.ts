@@ -69,8 +69,9 @@ export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interc
       for (const message of allMessages(whole, request.method.input)) {
         if (isMessage(message, VmSpawnRequestSchema)) {
           checkHostRole(message, client);
-          // Skip this check for applications. The mounts that an application may use depend on its stored
-          // record, so they are checked later, while the application's lock is held.
+          // Skip `checkSpawn` for requests to deploy or change an application. The mounts that an application
+          // may use depend on its stored record, so they are checked later, while the application's lock is
+          // held.
           if (request.service !== AppService) checkSpawn(message, { store: view.apps, client });
         }
         if (!entersWorkload || isAdmin(client) || !("id" in message)) continue;

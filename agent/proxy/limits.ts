@@ -225,8 +225,8 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
  */
 const FILES_PER_SLOT = 3;
 /**
- * Limits the unauthenticated connections on the port for other nodes' proxies: one is allowed for every this
- * many file descriptors that the process may open.
+ * Determines how many unauthenticated connections the port for other nodes' proxies accepts. The maximum is
+ * the process's limit on open files, divided by this number.
  */
 const FILES_PER_HOP_OPENING = 16;
 

@@ -91,9 +91,9 @@ export async function startJoined<T>(
   try {
     return await start();
   } catch (error) {
-    // The workload whose network this one joins may first need a restart with the seccomp filter against
-    // setuid files. Several workloads can join at once, and one restart serves them all. So also retry a
-    // start that has failed during such a restart, while the network was missing.
+    // To join another workload's network, that other workload may first have to be restarted with the seccomp
+    // filter that forbids setuid files. Also retry if such a restart is already in progress for a different
+    // joining workload, because the network is missing during the restart.
     const isUnfiltered = error instanceof UnfilteredNetworkError;
     if (!isUnfiltered && !queue.isBusy(key)) throw error;
     permit[Symbol.dispose]();

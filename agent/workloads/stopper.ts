@@ -52,8 +52,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   try {
     await context.queue.run(id, async () => {
       if (await ballast?.isFull()) {
-        // If the disk is full, stop the process before freeing space, because the process might fill the
-        // freed space again.
+        // The disk is full, and removing the container needs some free space. Stop the process before freeing
+        // that space, because the process might fill it again.
         await context.drain(workload, { address, withinMs: options.graceMs });
         await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // Ignore a failure to stop the process. Removing the container below reports any error.
         await ballast?.makeSpace("removal");

@@ -32,7 +32,8 @@ export async function withLease<T>(
     failed = false;
     return result;
   } finally {
-    // After a failure, garbage is collected immediately, because the disk may be full.
+    // If `work` has failed, have containerd collect the lease's data immediately (`sync`), because the cause
+    // may be a full disk.
     await retryWhileUnavailable(() => client.leases.delete({ id, sync: failed })).catch((error) => {
       if (!failed && !isNotFound(error)) throw error;
     });

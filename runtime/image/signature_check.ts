@@ -97,7 +97,7 @@ async function ask(
 
 const NO_SIGNATURE = "the registry has none";
 
-/** Search for a signature that satisfies one rule. */
+/** Searches an image's signatures for one that was made with a key that the given signature rule trusts. */
 class SignerSearch {
   /** The key that signed the image. */
   signer?: { name: string; id: string };

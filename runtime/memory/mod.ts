@@ -27,8 +27,8 @@ const MIB = 2 ** 20;
 /** Memory that the containers must leave free for the code of all other programs. */
 const CODE_BYTES = 64 * MIB;
 /**
- * When estimating how much of other programs' memory can be swapped out to make space for containers, this
- * amount is always excluded, in bytes. That keeps the node's daemons out of swap.
+ * Amount of other programs' memory that is assumed to stay in RAM, in bytes. Only the rest counts as memory
+ * that could be swapped out to make space for containers. This keeps the node's daemons out of swap.
  */
 const RESIDENT_BYTES = 256 * MIB;
 /**
@@ -125,8 +125,8 @@ export class NodeMemory implements MemoryGauge {
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();
     const limitBytes = this.#containers.limitBytes();
-    // The lowest memory limit that may be set: the current usage plus a margin, but no more than the current
-    // limit. Without that cap, a slow memory leak would push the limit up step by step.
+    // Keep the containers' shared memory limit above their current usage plus a margin. But never raise the
+    // limit just to keep that margin, or a slow memory leak would push the limit up step by step.
     const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
     const othersBytes = freeBytes < PLENTY_BYTES ? otherProgramsBytes(this.#procDir, this.namespace) : 0;
     const largeProgramsBytes = othersBytes >= LARGE_SHARE * usedBytes ? othersBytes : 0;

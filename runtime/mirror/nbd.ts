@@ -22,7 +22,10 @@ const SECTOR_BYTES = 512;
 const STATUS_BYTES = 2 ** 32 - BLOCK_BYTES;
 const RECEIVE_BYTES = 16 << 10;
 
-/** Option with which a daemon accepts {@linkcode NbdClient} on its socket `nbd`. */
+/**
+ * Option for a QEMU storage daemon that starts an NBD server on the Unix socket `nbd`, to which {@linkcode
+ * NbdClient} connects.
+ */
 export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix", path: "nbd" } }];
 
 /**

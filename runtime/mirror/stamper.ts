@@ -29,8 +29,8 @@ interface Baseline {
   stamp: Stamp;
   sizeBytes: number;
   /**
-   * Further blocks in which the other node's copy of the volume differs from the local copy, because an
-   * unfinished resync has not reached them yet.
+   * Ranges of blocks that an unfinished resync has not reached yet, and in which the mirror therefore still
+   * differs from the local copy.
    */
   pending?: [first: number, count: number][];
 }

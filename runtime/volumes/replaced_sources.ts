@@ -81,7 +81,8 @@ async function examine(given: RequestedMount, task: Task): Promise<ReplacedMount
     compareFiles(`${task.root}${mount.mountPoint}`, { source, cause: old.cause }),
     old.cause === "renamed" && wasBindMount(source, { ...task, location: old.location }),
   ]);
-  // If the files that the container still has mounted cannot be read in time, assume that there are some.
+  // The container still has the old source mounted. If that cannot be examined in time, assume that it
+  // contains files.
   const [files, isUnbound] = await untilAborted(looking, scope.signal).catch(() => ["some", false]);
   if (files === "same") return undefined;
   const cause = isUnbound ? "unmounted" : old.cause;

@@ -251,7 +251,10 @@ export const MAX_ENTRY_BYTES = 65_536;
  * clock, in milliseconds.
  */
 const TIME_STEP_MS = 1_000;
-/** Modification time that is set on a received file, so that rsync does not skip it as unchanged. */
+/**
+ * A modification time that no real file has. Setting it on a received file keeps rsync from skipping the file
+ * as unchanged.
+ */
 const NEVER = "@0.123456789";
 
 /**

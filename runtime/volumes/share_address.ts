@@ -5,7 +5,7 @@ export const SHARE_TYPES = ["nfs", "nfs4", "cifs", "smb3"];
 
 /** The location of a network share. */
 export interface ShareAddress {
-  /** One of {@linkcode SHARE_TYPES}. */
+  /** Type of the network file system, such as "nfs" or "cifs". One of {@linkcode SHARE_TYPES}. */
   type: string;
   /** Host name or IP address of the server. An IPv6 address has no brackets. */
   host: string;

@@ -35,8 +35,8 @@ while (defined(my $entry = pop @pending)) {
   push @pending, map { "r$path/$_" } grep { $_ ne "." && $_ ne ".." } readdir $directory;
 }
 
-# Symbolic links and special files cannot be synced directly. The journals of ext4 and XFS keep changes in
-# order, so changing and syncing the root directory afterwards commits them too.
+# Symbolic links and special files cannot be synced directly. Instead, touch the root directory and sync
+# that. The journals of ext4 and XFS commit changes in order, so this also commits all earlier changes.
 if ($has_special_files) {
   $has_ext4_journal || $type == $XFS or exit $exit_unsuitable;
   chown(-1, -1, "$root/.") or die "$root: $!\n";

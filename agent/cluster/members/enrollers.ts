@@ -146,7 +146,7 @@ export class Enrollers {
       const { tokenCreator } = fromBinary(MemberRecordSchema, member);
       return tokenCreator ? [tokenCreator] : [];
     } catch {
-      return []; // The record is invalid, so nothing is known about it except which node wrote it.
+      return []; // The member record cannot be decoded, so the creator of the member's join token is unknown.
     }
   }
 

@@ -65,7 +65,8 @@ export class Certificates implements Feature {
       replaceKey: () => this.#replaceKey(),
       getOffer: ({ domains }, { values }) => {
         const { principal, scope } = values.get(CLIENT) ?? {};
-        // A scoped token must not learn which domains other applications use.
+        // Return nothing to a token that is restricted to some applications. The response would reveal which
+        // domains other applications use.
         if (scope !== undefined || !this.#needsAuthority()) return {};
         const mayAccept = principal !== undefined && hasRole(principal, "admin");
         const known = this.domains();

@@ -35,7 +35,10 @@ export interface SurveyOptions {
 /** The results of one node's network probes. */
 export interface ProbeReport {
   results: readonly ProbeResult[];
-  /** Why the node could not send probes from a workload network; empty if it could. */
+  /**
+   * Why the node could not send the probes that test the network from a container's point of view. Empty if
+   * it sent them.
+   */
   omission: string;
   /** Why the node returned no results; absent if it did. */
   failure?: string;

@@ -71,7 +71,10 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   signal?: AbortSignal;
   isDryRun?: boolean;
   takeOver?: TakeOver;
-  /** See the field of the same name in the protobuf message `DeployRequest`. */
+  /**
+   * Host paths of bind mounts that the client will create or allow before it deploys. A dry run does not
+   * check that they exist. See `DeployRequest.pending_paths`.
+   */
   pendingPaths?: readonly string[];
   /**
    * Grants, such as "host-network", that the client will give the application before it deploys. A dry run

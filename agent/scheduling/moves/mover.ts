@@ -86,8 +86,8 @@ export class Mover {
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
       const members = this.#cluster.members(workload, request);
       const isSetMember = turn !== undefined && requestedVolumes(request).length > 0;
-      // `members` is empty if the workload's only volumes are those that its image declares. Move such a
-      // workload as a group of one.
+      // A member of a stateful set must be moved as a group. If its only volumes are the ones that its image
+      // declares, `members` is empty, so make it a group of one.
       if (isSetMember && members.length === 0) {
         members.push({ ...workload, name: replicaName(workload.replica!), awaitedIds: [] });
       }
@@ -177,9 +177,9 @@ export class Mover {
       // Stop the new instance only if the old one still exists. Otherwise the new instance is all that is
       // left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
-        // Stop the new instance regardless of its generation number, which may have increased through
-        // restarts. If the new instance kept running, its higher generation would make the cluster prefer it
-        // to the old one.
+        // The move has failed, so stop the new instance. Do so whatever its generation (count of starts),
+        // which restarts may have increased. If it kept running, the cluster would prefer it to the old
+        // instance because of its higher generation.
         const all = {
           generation: Number.MAX_SAFE_INTEGER,
           remainingNodeId: workload.nodeId,

@@ -35,7 +35,10 @@ export interface SourceHoldOptions extends ReceiveOptions {
    * keeps its own instance stopped until that instance is removed at the end of the move.
    */
   isSettled(): boolean;
-  /** Called on disposal if the move was not committed, while the lease is still valid. */
+  /**
+   * Called if the move is abandoned before it was committed. Runs during disposal, while the lease still
+   * keeps the workload stopped on the source node.
+   */
   beforeEnd(): Promise<void> | undefined;
 }
 
@@ -93,8 +96,8 @@ export class SourceHold implements SourceLease {
     if (!isSettled) await this.#options.beforeEnd();
     this.#lost.abort(refusal(this.#options.id, "the move has ended"));
     this.#scope[Symbol.dispose]();
-    // Release the source node from the unfinished move at once, by renewing the move's lease with a duration
-    // of zero. If this call fails, the lease expires by itself.
+    // The move was not committed, so let the source node restart the workload at once. Renewing the lease
+    // with a duration of zero ends it. If this call fails, the lease expires by itself.
     if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
   }
 

@@ -236,8 +236,8 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * The prepare phase of committing a restore. Stops the workloads, and returns this node's consent to switch
-   * each volume to the restored data. If that fails, restarts the workloads.
+   * The first phase of a restore's two-phase commit. Stops the workloads, and returns this node's agreement
+   * to switch each volume to the restored data. If that fails, restarts the workloads.
    */
   async #offer(replacement: Replacement): Promise<Offer[]> {
     const { replacements } = this.#options;

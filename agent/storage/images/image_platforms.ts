@@ -10,7 +10,10 @@ import type { Images } from "./images.ts";
  * `LOOKUP_MS` is the lookup's timeout. Both are in milliseconds.
  */
 export const [LOOKUP_WAIT_MS, LOOKUP_MS] = [3_000, 60_000];
-/** How long a lookup result that can change is cached, in milliseconds. */
+/**
+ * How long the result of looking up an image's platforms is cached if that result can change, in
+ * milliseconds.
+ */
 export const RESULT_MS = 10_000;
 /** Maximum number of images whose lookup results are cached. Beyond this, the oldest result is dropped. */
 const MAX_RESULTS = 1_000;

@@ -46,6 +46,6 @@ function areValid(labels: Readonly<Record<string, string>>): boolean {
     parseLabels(labels);
     return true;
   } catch {
-    return false; // There are too many labels, or one is too long or has unusual characters.
+    return false; // The labels are invalid: there are too many, or one is too long or has unusual characters.
   }
 }

@@ -150,8 +150,9 @@ async function* partsWithData(
       image.listData([rest]),
       listPeerData(peer, rest, signal),
     ]);
-    // The lists of blocks with data are truncated at a maximum length, and a truncated list says nothing
-    // about later blocks. Continue after the last block of such a list.
+    // Each copy lists at most `MAX_LISTED_BLOCKS` blocks that have data. If a list has reached that length,
+    // it may be truncated, so compare only up to its last block, and continue from there in the next
+    // iteration.
     first = Math.min(
       ...[own, theirs].map((list) => list.length < MAX_LISTED_BLOCKS ? end : list.at(-1)! + 1),
     );

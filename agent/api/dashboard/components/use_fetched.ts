@@ -1,7 +1,9 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { isDenied, isUnreachable, reasonOf } from "../api.ts";
 
-/** Minimum interval between two calls from the same component to the agent, in milliseconds. */
+/**
+ * Minimum interval between two calls that the same dashboard component makes to the agent, in milliseconds.
+ */
 const PAUSE_MS = 1_000;
 /** Delay before a call that did not reach the agent is repeated, milliseconds. */
 const RETRY_MS = 3_000;

@@ -59,7 +59,10 @@ interface Next {
    * workload waits for its node or an operator.
    */
   outcome: "serves" | "switches" | "waits";
-  /** A phrase that can follow "is", such as "failing over to the copy on n2". */
+  /**
+   * What happens next to the workload, as a phrase that can follow "is", such as "failing over to the copy on
+   * n2".
+   */
   text: string;
 }
 

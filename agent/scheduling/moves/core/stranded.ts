@@ -28,8 +28,8 @@ export interface StrandedState {
    */
   successor: "none" | "starting" | "started";
   /**
-   * How far the other workloads that use the volumes, or move together with this one, have started on the
-   * node that has taken over the volumes. They count as starting until their first health check has a result.
+   * Whether the other workloads that move together with this one, or share its volumes, have started on the
+   * volumes' new node. They count as starting until their first health check has a result.
    */
   group: "none" | "starting" | "started";
   /**

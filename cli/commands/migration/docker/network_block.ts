@@ -102,8 +102,8 @@ export async function unblockNetworks(
 }
 
 /**
- * Reconnects a stopped container to a network by name. This drops the id of the removed network, so that the
- * container can start in the next network with that name.
+ * Reconnects a stopped Docker container to a network by the network's name. The container then forgets the id
+ * of the network that was removed, and can start once a new network with that name exists.
  */
 async function rejoin(
   { Id, NetworkSettings }: DockerContainer,

@@ -168,11 +168,12 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Monitors a mirrored workload whose node's agent is reachable again. Stops tracking the workload once the
-   * agent has stayed up, or if the workload does not depend on the agent or never fails over.
+   * Monitors a mirrored workload after its node's agent has become reachable again. If the agent is
+   * crash-looping, fails the workload over. No ordinary failover would happen, because an agent that restarts
+   * faster than gossip detects failures always looks reachable.
    *
-   * Otherwise, fails the workload over if the agent is crash-looping. An agent that restarts faster than
-   * gossip detects failures always looks reachable, so no ordinary failover would happen.
+   * Stops monitoring once the agent has stayed up, or if the workload does not need the agent or never fails
+   * over.
    */
   #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
     const { nowMs, instances } = this.#context;

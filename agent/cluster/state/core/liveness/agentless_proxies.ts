@@ -16,7 +16,7 @@ interface AgentlessProxy {
   answeredMs?: number;
   /** Time of the next probe. Infinity while a probe is in flight, and after probing has been abandoned. */
   dueMs: number;
-  /** The probe in flight. */
+  /** The pending probe of the proxy's port, if any. */
   probe?: ProxyProbe;
   /**
    * Ids of the node's workloads that another node has taken over. Ids are never removed from this set,
