@@ -204,7 +204,7 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** Changes the sources of a workload's mounts; see {@linkcode changeSources}. */
+  /** Changes which host paths a workload mounts; see {@linkcode changeSources}. */
   changeSources(workload: Workload, options: Parameters<typeof changeSources>[2]): Promise<void> {
     return changeSources(this.#context, workload, options);
   }

@@ -11,7 +11,10 @@ import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
  */
 const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
 
-/** Reports whether a streaming method is called through {@linkcode localTransport}. */
+/**
+ * Reports whether a streaming API method is one of the few that may use the lightweight {@linkcode
+ * localTransport} instead of a full HTTP/2 client.
+ */
 export function isShortStream({ name, parent }: DescMethod): boolean {
   return SHORT_STREAMS.includes(name) || parent.name === "LogService";
 }

@@ -110,8 +110,9 @@ export class AccessCollector {
   }
 
   /**
-   * Like {@linkcode file}, for a path that the user chose. Requires consent only if the project could have
-   * redirected the path with a symbolic link.
+   * Registers a file that the user has named explicitly, rather than the Compose project. Unlike with
+   * {@linkcode file}, reading it needs consent only if the project could have redirected the path with a
+   * symbolic link.
    */
   chosenFile(path: string, user: string): void {
     if (STREAM.test(path)) return this.#addStream(path);

@@ -83,7 +83,8 @@ export class Joiner {
   }
 
   /**
-   * Like {@linkcode join}, but retries with exponential backoff if every attempt failed. Resolves the names again for each retry.
+   * Joins the cluster with {@linkcode join}, and retries with exponential backoff while no address can be
+   * joined. Resolves the host names again for each retry.
    */
   async retry(addresses: readonly string[], options: RetryOptions): Promise<number> {
     const { signal, firstPauseMs = FIRST_PAUSE_MS, longestPauseMs = LONGEST_PAUSE_MS } = options;

@@ -56,7 +56,10 @@ export function outwardInterface(): string | undefined {
   return defaultInterface(readProc("route")) ?? defaultIpv6Interface(readProc("ipv6_route"));
 }
 
-/** Like {@linkcode defaultInterface}, for the content of `/proc/net/ipv6_route`. */
+/**
+ * Returns the interface of the IPv6 default route with the lowest metric. `routes` is the content of
+ * `/proc/net/ipv6_route`.
+ */
 export function defaultIpv6Interface(routes: string): string | undefined {
   const defaults = routes.split("\n").map((line) => line.split(/\s+/))
     // Skip the loopback interface, under which the kernel lists reject routes.

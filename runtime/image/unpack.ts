@@ -49,8 +49,9 @@ export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promi
 }
 
 /**
- * Like {@linkcode unpackLayer}, but verifies the blob against the diff id even if the snapshot already
- * exists, by unpacking the blob once more.
+ * Unpacks an image layer from an untrusted source, and verifies its content against its diff id. {@linkcode
+ * unpackLayer} would skip a layer whose snapshot already exists; this function then unpacks it again, only
+ * for the verification.
  */
 export function unpackUntrustedLayer(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
   const { client, snapshotter, chains, signal } = context;

@@ -47,7 +47,10 @@ export const ADMIT = `ct mark set ct mark | ${ADMITTED_BIT}`;
  * a container or the tunnel.
  */
 export const IS_ADMITTED = `ct mark & ${ADMITTED_BIT} != 0`;
-/** Like {@linkcode ADMIT}, for a connection between two workloads. Its packets pass only the interfaces of containers and the tunnel. */
+/**
+ * nft statement that marks a connection between two workloads as allowed by the firewall. Unlike with
+ * {@linkcode ADMIT}, its packets may pass only the interfaces of containers and of the tunnel between nodes.
+ */
 export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT}`;
 /** nft condition that matches the packets of connections between two workloads. */
 export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;

@@ -426,8 +426,9 @@ export class ChangedFiles {
       await runOn(goneDirectories, ["rm", "--recursive"], { path, root, signal });
     }
     if (!hasLinks) return;
-    // `find` conditions that select the hard links to delete from the received files. find reads the link
-    // count again for each name, so the last remaining link of each file is kept.
+    // `find` conditions that select received files with more than one hard link, so that the extra links are
+    // deleted. find reads the link count again for each name, so the last remaining link of each file is
+    // kept.
     const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
     await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [root], signal });
     await unlink.end();

@@ -154,7 +154,8 @@ export class Shares {
 export async function findSilentShare(pid: number): Promise<string | undefined> {
   const mounts = parseMountTable(await readIfExists(`/proc/${pid}/mountinfo`) ?? "");
   const probes = mounts.filter(({ type }) => SHARE_TYPES.includes(type)).map(async ({ path, source }) => {
-    // statfs(2) always asks the server. An error from the server is a response too.
+    // Probe the file server with statfs(2), which is never answered from a cache. Even an error from the
+    // server shows that it responds.
     const args = ["--file-system", `/proc/${pid}/root${path}`];
     const probe = runCommand({ program: "stat", args, timeoutMs: PROBE_MS });
     return await probe.then(() => undefined, () => source);

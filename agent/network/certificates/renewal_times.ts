@@ -49,8 +49,8 @@ export class RenewalTimes {
    */
   isOutdated(certificate: StoredCertificate): boolean {
     const waitMs = (this.#windows.get(certificate)?.askMs ?? 0) - this.#options.nowMs();
-    // If the next request is further away than the longest possible delay, the clock was set back, so request
-    // the window now.
+    // Ask the certificate authority if the next query is due. Also ask if that query is further away than the
+    // longest possible delay, which means that the clock was set back.
     return waitMs <= 0 || waitMs > MAX_ASK_MS;
   }
 

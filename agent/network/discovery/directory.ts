@@ -21,8 +21,8 @@ export class Directory {
   readonly #zones = new Map<string, Zone>();
 
   /**
-   * With `previous`, reuses each of its DNS zones whose members have not changed. `addresses` must then be
-   * the virtual addresses from `previous`.
+   * To save work, the DNS zones of the `previous` snapshot are reused if their members have not changed. If
+   * `previous` is given, `addresses` must be its virtual addresses.
    */
   constructor(
     { selfId, members, virtualNetwork, addresses }: DirectoryState = {

@@ -112,9 +112,9 @@ export class Revocation {
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
     const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
-    // Read the record of the operator's API token now, and exempt only this version of it from quarantine.
-    // The revoked node can notice its revocation as soon as the cluster-wide lock is taken, and could then
-    // overwrite the token.
+    // Records that the revoked node wrote last are quarantined, except for the API token of the operator who
+    // runs this command. Read that token now, and exempt only this version. Once the cluster-wide lock is
+    // taken, the node can notice that it is being revoked, and could overwrite the token.
     const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();

@@ -187,8 +187,8 @@ export class NodeRemoval {
   }
 
   /**
-   * Makes another node download an image. Chooses the node that the other nodes ask first for this image, and
-   * returns that node's name.
+   * Makes another node download an image that this node has, before this node is removed. Chooses the node
+   * that others will ask first for this image (by rendezvous hashing), and returns its name.
    */
   async #keepElsewhere(image: NodeContents["images"][number]): Promise<string> {
     const { nodeId, snapshots, cluster: { network } } = this.#context;

@@ -275,8 +275,8 @@ function sourceFor(client: string): string | undefined {
  * replaced, or may be on a dead node.
  */
 function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
-  // Do not wait if the connection has never had a target workload. In that case the kernel has already held
-  // the connection while the service was unavailable, before the proxy accepted it.
+  // Do not retry if the service had no target workload when the connection arrived. The kernel has then
+  // already held the connection back to wait for the service, before the proxy accepted it.
   if (awaited === undefined || relay.target === undefined) return false;
   const hasTimedOut = relay.connecting?.signal.aborted === true;
   return targets.length === 0 || hasTimedOut || Date.now() < awaited.startsUntilMs;

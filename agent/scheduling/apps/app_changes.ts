@@ -237,7 +237,9 @@ export class AppChanges {
     return this.#remover.remove(...args);
   }
 
-  /** See {@linkcode HostDirectories.folders}. */
+  /**
+   * Returns an application's managed and excluded host directories; see {@linkcode HostDirectories.folders}.
+   */
   folders(...args: Parameters<HostDirectories["folders"]>): Promise<GetFoldersResponse> {
     return this.#directories.folders(...args);
   }

@@ -157,7 +157,8 @@ export class Preflight {
     const pinned = subject.takeOver ? this.#pinHere(turnover.starts) : {};
     const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds)
       .sort((a, b) => a.length - b.length);
-    // Also ask the nodes that get no replica, because they open the host ports too.
+    // List the nodes to ask whether they can support this deployment. Include the nodes that will run no
+    // replica, because every node opens the application's host ports.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
     const freeCapacities = new Map<string, FreeCapacity>();
     const usedMib: Record<string, number> = {};

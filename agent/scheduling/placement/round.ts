@@ -310,8 +310,8 @@ export class Round {
   }
 
   /**
-   * Returns whether a node has left every retry of the question whether it can run this workload, or an
-   * identical replica, unanswered.
+   * Returns whether a node has failed to respond to all attempts to ask whether it can run this workload.
+   * Attempts made for an identical replica count too.
    */
   #isUnresponsive(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;

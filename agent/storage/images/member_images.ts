@@ -147,8 +147,8 @@ export class MemberImages implements ImageMembers {
   ): AsyncIterable<Uint8Array> {
     let position = offset;
     for await (const node of nodes) {
-      // Skip source nodes that are not live. Dead nodes stay in the tree that assigns download sources, and a
-      // replica that fails over would otherwise wait for each of them.
+      // Skip nodes that are not live. The list of nodes to download from can include dead ones, and waiting
+      // for each of them would delay a replica that is failing over.
       if (this.#options.core.lifeOf(node) !== "live") continue;
       try {
         for await (const chunk of this.#readFrom(node, { digest, offset: position, repository, signal })) {

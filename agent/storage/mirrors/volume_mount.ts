@@ -114,8 +114,8 @@ export class VolumeMount {
    */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /**
-   * The witnesses' verdicts so far on whether this node or its mirrors are at fault. Set while in-sync
-   * mirrors are not responding.
+   * Set while in-sync mirrors are not responding. Holds the answers so far from third nodes, which were asked
+   * whether the fault lies with this node or with the mirrors.
    */
   #suspicion: StallVerdicts | undefined;
   /**
@@ -501,9 +501,9 @@ export class VolumeMount {
   }
 
   /**
-   * For a volume without mirrors, returns the id and epoch of its last mount, if the volume's replicated
-   * state still records that mount. Continuing that mount needs no change of the state, and therefore no
-   * majority. Returns undefined if it cannot be continued.
+   * Lets a volume without mirrors be mounted without a majority of the nodes, by reusing the id and epoch of
+   * its last mount. Returns these, or undefined if the volume's replicated state no longer records that
+   * mount. A new id would have to be written to the replicated state, which needs a majority.
    */
   async #continuedMount(): Promise<MountIdentity | undefined> {
     if (!isSoleCopy(this.value)) return undefined;

@@ -165,8 +165,8 @@ export class VolumeCopies implements AsyncDisposable {
     const volumes = await store.list();
     this.#member = { cluster, maintenance };
     this.#mirrored = undefined;
-    // This node's store of Paxos votes may be new and empty. Fill in the replicated state (register) of each
-    // volume of which this node is the primary.
+    // For each volume whose primary is this node, copy its replicated state from the cluster's records into
+    // this node's store of Paxos votes. That store may be new and empty.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);

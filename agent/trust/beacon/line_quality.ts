@@ -14,7 +14,7 @@ export interface ProbeResult {
 export interface LineMetrics {
   /** Median of the latest round-trip times. */
   latencyMs?: number;
-  /** Standard deviation of the latest round-trip times. */
+  /** Standard deviation of the latest round-trip times, in milliseconds. */
   jitterMs?: number;
   /** Percentage of recent probes that were not acknowledged directly within the timeout. */
   packetLossPercent?: number;

@@ -444,7 +444,10 @@ export function advertiseOption() {
   );
 }
 
-/** Like `parseHostPort`, but a missing host stays undefined, which means all IPv4 and IPv6 addresses. */
+/**
+ * Parses the `[host]:port` on which the agent listens for other nodes. Without a host, `host` is undefined,
+ * which means all IPv4 and IPv6 addresses.
+ */
 function parseClusterBind(text: string): { host?: string; port: number } {
   const { host, port } = parseHostPort(text);
   return text.startsWith(":") ? { port } : { host, port };

@@ -33,7 +33,7 @@ export interface Introduction {
   nodeId: string;
 }
 
-/** Proofs that a node sends in the handshake. */
+/** What a node sends in the connection handshake to prove its identity and its membership in the cluster. */
 export interface Evidence {
   /** HMAC that proves membership; empty in a cluster without a gossip key. */
   mac: Uint8Array;

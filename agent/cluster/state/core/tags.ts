@@ -79,7 +79,7 @@ export const GOSSIP = {
    * it does not have the log.
    */
   findLog: "hypercore_find_log",
-  /** A `hypercore.v1.Heartbeat`. */
+  /** A gossip message with which a node shows that it is alive. The payload is a `hypercore.v1.Heartbeat`. */
   heartbeat: "hypercore_heartbeat",
   /** A `hypercore.v1.Doubt`, which reports that a node's heartbeats are missing. */
   doubt: "hypercore_doubt",

@@ -117,11 +117,11 @@ export type Role =
 
 /**
  * Decides this node's role in the election of the ingress, the node to which outside clients are directed.
- * `own` is this node's election state. The current owner stays until another node is more eligible or takes
- * over by `Preemption`.
+ * `own` is this node's election state. The current ingress keeps the role until another node is better suited
+ * or preempts it (see `Preemption`).
  *
- * No lease is needed: having two owners for a moment damages no data, and the one with the higher election
- * term wins once they see each other.
+ * No lease is needed. Two ingress nodes at once damage no data, and the one with the higher election term
+ * wins once they see each other.
  */
 export function elect(own: ElectionState, { selfId, hasQuorum, others }: ElectionInputs): Role {
   if (!hasQuorum) return { kind: "none" };

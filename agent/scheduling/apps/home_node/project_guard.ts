@@ -116,9 +116,10 @@ export class ProjectGuard {
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // Also check the mounts of services that root is not deploying now, if an API token may have defined
-    // them. Until root first mounted a host path, a token could add a service that mounts the project
-    // directory. Such a service can also survive root's jobs and failed rollouts if it has no replicas.
+    // Find the services outside this deployment whose mounts the root user has never approved, and check them
+    // too. Before root first bind-mounted a host path, a client with an API token could add a service that
+    // mounts the project directory. If such a service has no replicas, it can also outlast root's jobs and
+    // failed rollouts.
     const isUnknown = ({ name, isDisabled }: Service) =>
       !folders.hadRealPaths || (isDisabled && folders.rootMounts.every(({ service }) => service !== name));
     const unchecked = services.filter((each) => !isChosen(each.name) && isUnknown(each));

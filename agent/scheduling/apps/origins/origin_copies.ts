@@ -47,8 +47,9 @@ export class OriginCopies {
   }
 
   /**
-   * Implements `AppService.BeginCopy`. Throws `unavailable` while another client is copying data for the
-   * application.
+   * Records that a client is about to copy initial data into an application's volumes, and locks out other
+   * clients meanwhile. Implements `AppService.BeginCopy`. Throws `unavailable` while another client is
+   * copying data for the application.
    */
   async *begin(request: CopyRequest, call: Call): AsyncGenerator<{ copyId: string }> {
     const { locks, volumeRecords, newId } = this.#options;

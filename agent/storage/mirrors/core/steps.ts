@@ -213,7 +213,10 @@ export function beginMount(
   };
 }
 
-/** Records a clean unmount, after which all in-sync copies are equal and have the version `from`. */
+/**
+ * Returns the update of a volume's replicated state that records a clean unmount. All in-sync copies then
+ * have the same data, with the version stamp `from`.
+ */
 export function endMount(primary: Primary, from: Stamp | undefined): Update {
   return (current) =>
     amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);

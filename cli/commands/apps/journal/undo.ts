@@ -5,7 +5,10 @@ import { followRollout } from "../rollout/rollout.ts";
 import type { Journal, StoppedServices } from "../deployment/changes.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
-/** How a rollback reaches the agent and the user. */
+/**
+ * What undoing a failed deployment needs: the command's options, the client for the agent's API, and the
+ * terminal.
+ */
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**

@@ -99,8 +99,8 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
 }
 
 /**
- * Like {@linkcode planMounts}, without contacting a cluster. Assumes a first deployment that sends copies of
- * the files.
+ * Plans how a project's services get the paths that they mount, without contacting a cluster. Assumes a first
+ * deployment that sends copies of the files. See {@linkcode planMounts} for the normal case.
  */
 export async function planMountsOffline(project: ComposeApplication, action: string): Promise<CopyPlan> {
   const mounts = pathMountsOf({ project, known: create(GetFoldersResponseSchema) });

@@ -20,8 +20,8 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
   const imageRefs = application.services.map(({ template }) => template!.imageRef);
   const engine = DockerEngine.find(io)!;
-  // Do not count the images that `hypercore build` left in Docker as a different version, because they are
-  // about to be deployed.
+  // Look up the images that `hypercore build` has left in Docker. They are about to be deployed, so they must
+  // not trigger the warning that Docker has a different version.
   const builds = await engine.inspect(
     "image",
     application.services.map(({ name }) => builtImage(application.name, name)),

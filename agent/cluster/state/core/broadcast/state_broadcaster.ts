@@ -100,8 +100,9 @@ export class StateBroadcaster {
    */
   recordWritten(payload: Uint8Array, nowMs: number): Event[] {
     this.#refill(nowMs);
-    // Send the record as a Serf query rather than a user event, because Serf's periodic push/pull syncs would
-    // send a user event again. Nodes that miss the record find it more cheaply by comparing digests.
+    // Broadcast the record as a Serf query, not as a user event. Serf would resend a user event in its
+    // periodic full-state syncs, which is wasteful: a node that misses the record notices that by comparing
+    // digests, and fetches it.
     const event = this.#event(GOSSIP.record, payload, true);
     if (event === undefined || this.#tokens < 1 - ROUNDING) {
       this.#hasNewRecords = true;

@@ -451,8 +451,8 @@ export class Evacuations {
     const { nowMs } = this.#context;
     const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);
     if (wait === undefined || nowMs - (each.waitingMs ??= nowMs) >= wait.limitMs) return false;
-    // Restart the evacuation's timeout, so that time spent waiting for a dependency does not count toward
-    // `EVACUATION_MS`.
+    // Restart the timeout (`EVACUATION_MS`) for starting this workload on another node, so that the time
+    // spent waiting for a service that it depends on does not count.
     each.askedMs = nowMs;
     return true;
   }
