@@ -73,8 +73,8 @@ function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): v
 }
 
 /**
- * Adds the bind-mounted paths to the stored project as references, because the cluster already has their
- * contents.
+ * Adds the bind-mounted paths to the copy of the project that the cluster stores. Only the paths are added,
+ * because the cluster already has the files' contents.
  */
 function addMounts(project: Project, { services, localMounts }: Parts): void {
   const mounts = localMounts.map((mount) => {

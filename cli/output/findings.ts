@@ -108,7 +108,8 @@ function headline(problems: readonly Cause[]): string {
   if (current.length === 0) {
     return "Nothing has failed, but the cluster is not prepared for the loss of a node.";
   }
-  // Use only the first clause of the finding's text. It states the problem, and the rest explains it.
+  // Build the headline from the first current problem. Use only the first clause of its text, which states
+  // the problem. The rest of the text is an explanation.
   const [like] = current.map(({ findings }) => findings);
   const claims = like.map((each) => ({ ...each, text: each.text.split(/: |; | \(/)[0], summary: undefined }));
   const claim = sentence(statementOf(claims).text);

@@ -78,8 +78,9 @@ export class Inbox {
     const { userEvents, broadcasts, seen, counters } = this.#options;
     const verdict = userEvents.accept(message);
     if (verdict === "too-many") counters.limited++;
-    // Remember the event as a duplicate only if its Lamport time was accepted. An event whose time is too far
-    // ahead may still be accepted later, once the local clock has caught up.
+    // Add the event to `seen`, so that further copies of it are dropped, but only if its Lamport time was
+    // accepted. An event whose time is too far ahead may still be accepted later, once the local clock has
+    // caught up.
     if (queued !== undefined && message.ltime < userEvents.clock.time) seen.add(queued);
     if (verdict !== "new") return;
     counters.userEvents++;

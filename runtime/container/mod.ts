@@ -158,9 +158,8 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const beganMs = performance.now();
         const pid = await startTask(this.#context, id, signal);
-        // Return how long the container's process had been waiting between its creation and this start, in
-        // milliseconds. Subtract the duration of this call from the process's age, because the program may
-        // already have been running for most of the call.
+        // Return how long the container's process had existed before this call started it, in milliseconds.
+        // That is the process's current age minus the duration of this call.
         return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
       },
     });

@@ -90,7 +90,10 @@ export async function replacedMounts(
   ];
 }
 
-/** Implements `ContainerEngine.changeSources`. */
+/**
+ * Changes the host paths of a container's bind mounts and the subpaths of its volumes, effective at its next
+ * start. Implements `ContainerEngine.changeSources`.
+ */
 export async function changeSources(
   context: Pick<EngineContext, "client" | "folders">,
   { container, record, mounts, labels, signal }: {

@@ -110,8 +110,8 @@ export class ManagedMounts {
   }
 
   /**
-   * Removes all mounts of a managed directory. The caller must replace the underlying empty directory at
-   * once.
+   * Unmounts both the volume and the placeholder mount from a managed directory's path. This exposes the
+   * empty directory beneath them, which the caller must replace or mount over at once.
    */
   unblock(managed: ManagedDirectory): void {
     this.unmountLive(managed);

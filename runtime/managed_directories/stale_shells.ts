@@ -13,9 +13,9 @@ import { enteredDirectories } from "./programs.ts";
 import script from "./renew_directories.pl" with { type: "text" };
 
 /**
- * Deletes and recreates the directories of a tree that are some program's working directory, and their
- * ancestors. All files are moved to the new directories, which changes their ctime. Only root may have write
- * access to the parent of `tree`. Throws if a directory cannot be replaced.
+ * Cuts off programs, such as shells, whose working directory is inside `tree`. Replaces each such directory
+ * and its ancestors with new directories, and moves the files there, which changes their ctime. Only root may
+ * have write access to the parent of `tree`. Throws if a directory cannot be replaced.
  */
 export async function evictShells(tree: string): Promise<void> {
   using files = openWithoutLinks(tree);

@@ -575,9 +575,9 @@ export interface ExportRequest {
    */
   hasTrailer?: boolean;
   /**
-   * Whether the primary assumes that the mirror still has the unflushed writes that were sent to its previous
-   * NBD export. If so, the request must fail if that export's daemon has exited, because those writes may be
-   * lost.
+   * Whether the primary is reconnecting, and relies on the mirror still having the unflushed writes from the
+   * previous connection. If so, the request must fail if the mirror's NBD daemon has exited since, because
+   * those writes may be lost.
    */
   isContinued: boolean;
   /**

@@ -272,8 +272,8 @@ export class FrontEnd {
   }
 
   /**
-   * Resizes the volume's block device after the disk images were enlarged and a new replicating daemon (back
-   * end) has started with the larger size.
+   * Grows the volume's block device to `sizeBytes`. Call this after the disk images have been enlarged, and
+   * the daemon that replicates the writes (the back end) has been restarted with the new size.
    */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     // Read one sector, to make the QEMU daemon that provides the block device reconnect to the new

@@ -42,9 +42,9 @@ export interface PrivateChainsOptions {
    */
   interfaces: ReadonlyMap<string, string>;
   /**
-   * Whether these nft chains cover only some of the node's private networks, while other chains cover the
-   * rest. If so, an address that these chains do not know may still be a virtual address, and must not be
-   * treated as that of a real machine.
+   * Whether the nft chains being built cover only some of the node's private networks. If so, an address that
+   * they do not know may be a service's virtual address in one of the other networks, and must not be treated
+   * as the address of a real machine.
    */
   isPartial?: boolean;
 }

@@ -137,8 +137,8 @@ export class HostSpecBuilder {
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
       pidsShare: pidsShare(),
-      // Limit how far a container may lower its `oom_score_adj`, based on the agent's own value. Negative
-      // values need a privilege, and the agent's value shows how low this machine permits.
+      // The lowest `oom_score_adj` that a container may request. Setting a negative value needs a privilege,
+      // so the limit is derived from the agent's own value, which this machine evidently permits.
       minOomScoreAdj: Math.min(0, Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ),
       disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),

@@ -88,7 +88,10 @@ export class Suspension {
     this.#originPath = `${state.dir}/../origin.json`;
   }
 
-  /** Creates the files for a new task. */
+  /**
+   * Creates the files that are needed to suspend a newly started virtual machine later: its suspension state,
+   * and a record of how it was started.
+   */
   prepare(origin: Origin): void {
     this.#state.create("suspension");
     Deno.writeTextFileSync(this.#originPath, JSON.stringify(origin), { mode: 0o600 });

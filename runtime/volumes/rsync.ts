@@ -139,9 +139,9 @@ export class FileReceiver {
   readonly #isCompressed: boolean;
   readonly #changes = new ChangedFiles();
   /**
-   * Whether the local files that the sender has listed as changed were already given a dummy modification
-   * time, which makes rsync compare them. Only then can a failed rsync run be retried, because the sender
-   * does not list these changes again.
+   * Whether the files that the sender has listed as changed were already marked locally, with a dummy
+   * modification time that makes rsync compare them. The sender lists each change only once, so a failed
+   * rsync run may be retried only after the marking.
    */
   #isMarked = false;
   /** Whether the whole local copy has been synced to disk. */

@@ -337,8 +337,8 @@ export class Subnets {
   }
 
   /**
-   * Gives up all of this node's additional subnets if another node has claimed one of them and has won the
-   * conflict. The workloads then restart, and new subnets are claimed as needed.
+   * Checks whether another node has won a conflicting claim to one of this node's additional subnets. If so,
+   * gives up all additional subnets and restarts the workloads. New subnets are then claimed as needed.
    */
   async #keepFurther(nameOf: (nodeId: string) => string): Promise<void> {
     const { nodeId, own, records: { claims } } = this.#options;

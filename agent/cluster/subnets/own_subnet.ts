@@ -62,7 +62,10 @@ export interface OwnSubnetOptions extends MachineRoutes {
 export class OwnSubnet {
   /** The subnet that this run of the agent uses, in IPv4 CIDR notation. */
   readonly cidr: string;
-  /** The subnet of the previous run. Set only if the subnet or the virtual network has changed since then. */
+  /**
+   * The node's subnet during the agent's previous run. Set only if the subnet or the virtual network has
+   * changed since then.
+   */
   readonly former: StoredSubnet["former"];
   /** Network of the virtual addresses in this run, in IPv4 CIDR notation. */
   readonly virtualNetwork: string;

@@ -247,8 +247,8 @@ async function distributeMembers(
 ): Promise<void> {
   const install = installer(options);
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
-  // Send the membership records by means of the call that installs gossip keys, which carries both. The keys
-  // in the call have no effect on a member that already has them.
+  // Send the list of members to the other nodes. The call that installs the cluster's keys also carries that
+  // list, so make that call with the current keys. It changes no keys on a member that already has them.
   await Promise.all(others.map(({ id, name }) =>
     install(id, keyring.current).catch((error) => {
       options.log.debug("cannot send the list of members to a member", {

@@ -288,7 +288,7 @@ export class TargetRepository implements AsyncDisposable {
    * no data.
    */
   async repairIndex(): Promise<void> {
-    // The newer name, `repair index`, needs restic 0.16.
+    // Use the old name of this restic command, because its new name, `repair index`, needs restic 0.16.
     await this.#run(["rebuild-index"]);
   }
 

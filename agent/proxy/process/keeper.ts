@@ -29,7 +29,10 @@ export interface KeeperOptions {
   restore(process: ProxyProcess): Promise<void>;
   /** Called with the pid of each new process, to move the process out of the agent's cgroup. */
   detach?(pid: number): Promise<void>;
-  /** Replaces {@linkcode HANG_MS}; for tests. */
+  /**
+   * How long a proxy process may take to respond to a ping before it counts as hung, in milliseconds.
+   * Defaults to {@linkcode HANG_MS}; tests override it.
+   */
   hangMs?: number;
   log: Log;
 }

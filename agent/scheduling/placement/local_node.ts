@@ -309,8 +309,9 @@ export class LocalNode {
     if (lease !== undefined || lostNodeId !== undefined) this.#checkOpen(options);
     const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
     await manager.spawn(wanted, start).catch((error) => {
-      // If the start was canceled because the move's lease on the old node was lost, report why. The start's
-      // own error says only "canceled", which the caller would mistake for a lost connection.
+      // During a move, the old node keeps the workload stopped under a lease, and losing that lease cancels
+      // the start. Throw the lease's error in that case. The start's own error says only "canceled", which
+      // the caller would mistake for a lost connection.
       if (error instanceof RuntimeError && error.code === "canceled") lease?.signal.throwIfAborted();
       if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;
@@ -423,8 +424,8 @@ export class LocalNode {
     if (isCurrent) return cached.state;
     const state = workloadState(workload, this.#options.manager.url(workload), notice);
     state.mirrored = mirrored;
-    // A standalone workload that an application has adopted becomes a replica. Clear its name, which now
-    // belongs to its service.
+    // If a standalone workload was converted to an application, publish it as a replica of that application.
+    // Clear the workload's name, because the name now belongs to the application's service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
     this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
     return state;

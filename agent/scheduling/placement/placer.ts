@@ -375,9 +375,8 @@ export class Placer {
       options.ignoresHomeNode ? [] : volumes.atHome(request, all),
       ...options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
     ];
-    // Prefer the node to which any of the services that share this replica's volumes is tied by its host
-    // directories. The first of them to start determines where the volumes are, and so where the others can
-    // run.
+    // Services that share volumes must run on the same node, which the first of them to start determines. So
+    // if any service in this replica's group bind-mounts directories of a particular node, prefer that node.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
     const homeNodeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
     const home = allowed.filter(({ name }) => name === homeNodeName);

@@ -62,8 +62,8 @@ export interface Spread extends Disposable {
    */
   choose(nodeId: string): SiblingLimit;
   /**
-   * Records that a node has rejected the replica because it already runs more of the service's replicas than
-   * `limit` allows. Returns false if the node cannot really have that many.
+   * Records that a node has rejected the replica, saying that it already runs more of the service's replicas
+   * than `limit` allows. Returns false if that cannot be true, because the node cannot have so many replicas.
    */
   exceeded(nodeId: string, limit: SiblingLimit): boolean;
 }

@@ -64,6 +64,9 @@ export function tieText({ node, reason }: HomeTie): string {
   return `it stays on ${node}, because ${reason}`;
 }
 
-/** The remedy for a workload that is tied to its home node, for messages. */
+/**
+ * Advice for error messages about a workload that cannot leave its home node, because a setting in the
+ * Compose file refers to something on that machine.
+ */
 export const HOW_TO_UNTIE =
   "remove that from the Compose file, or choose the nodes that provide the same with deploy.placement.constraints";

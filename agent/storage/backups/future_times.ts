@@ -55,7 +55,10 @@ export interface TimeCorrections {
  */
 const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
 
-/** Finds and corrects future-dated backups of this node's volumes, as part of their next backup. */
+/**
+ * Finds backups of this node's volumes whose timestamps lie in the future, and corrects those timestamps
+ * during the volumes' next backup.
+ */
 export class FutureTimes {
   readonly #options: FutureTimesOptions;
 

@@ -138,8 +138,8 @@ export class Repairs {
   }
 
   /**
-   * Lets the source or destination node of a move have a copy of the volume beyond the configured number, for
-   * {@linkcode MOVE_PEER_MS}.
+   * For the next {@linkcode MOVE_PEER_MS} milliseconds, allows the source or destination node of a move to
+   * keep a copy of the volume, even if the volume then has more copies than configured.
    */
   keepCopyOn(nodeId: string, role: MovePeer["role"]): void {
     this.#movePeer = { nodeId, role, untilMs: performance.now() + MOVE_PEER_MS };

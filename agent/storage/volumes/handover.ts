@@ -141,9 +141,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Returns whether the outcome of a move is known without asking the sending node `from`. That is so if that
-   * node is no longer the primary of one of the volumes. {@linkcode accept} then leaves the volumes'
-   * replicated state unchanged.
+   * Returns whether this node can tell the outcome of a move of volumes without asking the sending node
+   * `from`. It can if the replicated state of one of the volumes already names a different primary.
+   * {@linkcode accept} then does not change that state.
    */
   async areDecided(names: readonly string[], from: string): Promise<boolean> {
     const { store, taken, copies } = this.#options;

@@ -386,9 +386,9 @@ export class Leases implements AsyncDisposable {
           await this.#renewOne(lease);
         }
         if (lease.endMs === undefined) return;
-        // Record on disk and in the watchdog that the volume needs a lease, before telling the other nodes.
-        // Once the volume's replicated state shows a lease, they may take the volume over when the lease
-        // expires.
+        // Note on disk that the volume needs a lease, and tell the watchdog that stops its workloads when the
+        // lease expires. Do both before the volume's replicated state shows the lease, because from then on
+        // other nodes may take the volume over when the lease expires.
         lease.isLeased = true;
         await store.mark(name, "leased", true);
         await this.#setFence();

@@ -107,7 +107,10 @@ function isId(id: string): boolean {
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
 const DRAFT_SUFFIX = ".new";
-/** Suffix of a proof log that exceeds the size limit and is too damaged to be compacted. */
+/**
+ * File name suffix for a workload's log of signed usage reports (proofs) that was set aside. A log is renamed
+ * with this suffix if it reaches the size limit and is too damaged to be compacted.
+ */
 export const DAMAGED_SUFFIX = ".damaged";
 
 const NEWLINE = 0x0a;

@@ -384,8 +384,8 @@ function kindOf({ kind, run }: ProofEvent, tail: ProofTail | undefined): ProofKi
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
   const isNewRun = tail === undefined || isOver || tail.body.generation < (run?.generation ?? 0);
-  // The timer for periodic usage reports (proofs) may fire before the workload's start event arrives. In that
-  // case, let the periodic proof record the start.
+  // The timer for periodic usage reports (proofs) may fire before the workload's start event has arrived. In
+  // that case, write a proof of the kind "start" instead of a periodic one.
   if (kind === "interval") return isNewRun ? "start" : kind;
   return kind === "start" && !isNewRun ? undefined : kind;
 }

@@ -138,8 +138,9 @@ export function giveWorkload(
     if (!isHeld) return false;
     const holds = members.map(({ hold }) => hold!);
     const { volumes } = workload.hold!;
-    // The workloads are kept stopped for the move by a lease. From now on, they must not restart even if that
-    // lease expires, because they would write to volumes that are being handed over.
+    // The workloads were stopped for the move, and would normally restart here if the move timed out. From
+    // now on they must stay stopped even then, because they would write to volumes that are being handed
+    // over.
     for (const hold of holds) hold.isEnding = true;
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];

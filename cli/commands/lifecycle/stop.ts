@@ -122,8 +122,8 @@ async function remove(given: readonly string[], options: TargetOptions, io: Io):
 }
 
 /**
- * Like {@linkcode findTargets}, but rejects a name that could mean either an application or its service of
- * the same name.
+ * Resolves the names given to `remove` to applications, services and workloads, with {@linkcode findTargets}.
+ * Rejects a name that could mean either an application or its service of the same name.
  */
 export async function findRemovable(
   given: readonly string[],

@@ -37,7 +37,7 @@ import { type Channel, type Extents, transfer } from "./transfer.ts";
 /** Default interval at which a resync records its progress, in milliseconds. */
 const CHECKPOINT_MS = 5_000;
 
-/** The parts of a mounted volume. */
+/** The components of a mounted volume that a resync uses, such as its disk image and its QEMU daemons. */
 interface Parts {
   image: Image;
   front: FrontEnd;
@@ -139,8 +139,8 @@ export class Resyncs {
   }
 
   /**
-   * Cleans up after resyncs whose relay daemons have exited: removes the relays, and the block nodes through
-   * which the running replication daemon sent writes to them. Never throws.
+   * Cleans up after mirror resyncs that have ended. Removes each resync's relay daemon, which forwarded
+   * writes to the mirror, and disconnects the volume's replication daemon from that relay. Never throws.
    */
   async sweep(signal: AbortSignal): Promise<void> {
     if (!this.#needsSweep) return;

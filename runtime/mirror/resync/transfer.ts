@@ -32,8 +32,9 @@ const MAX_GROWTH = 8;
  */
 const QUEUE_MS = 50;
 /**
- * A step of a resync is canceled, and repeated with few blocks in flight, if it takes `OVERRUN` times as long
- * as planned, and at least `MIN_OVERRUN_MS` milliseconds.
+ * A resync copies blocks in steps. A step counts as too slow once it has taken `OVERRUN` times as long as
+ * planned, and at least `MIN_OVERRUN_MS` milliseconds. It is then canceled, and repeated with fewer blocks in
+ * flight.
  */
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
 /**

@@ -18,8 +18,8 @@ export class Commands {
     if (code === 0) return stdout;
     // A missing routing table counts as empty, because the kernel creates a table only with its first route.
     if (stderr.includes("FIB table does not exist")) return "";
-    // Take the last line from both streams, because wireguard-go prints a framed banner first, and its errors
-    // to standard output.
+    // Find the error message: the last line of text in stderr and stdout together. wireguard-go prints its
+    // errors to stdout, after a banner.
     const lines = `${stderr}${stdout}`.split("\n").filter((line) => /^(?!Command failed)\w/.test(line));
     throw new RuntimeError("failed", `${program}: ${lines.at(-1) ?? `exit code ${code}`}`);
   }

@@ -36,8 +36,9 @@ export class RangeTombstone {
   private constructor(
     readonly kind: string,
     /**
-     * For each node that wrote records, the highest Lamport counter among the tombstones that this range
-     * tombstone replaces, and among the record versions that they deleted.
+     * Up to which version this range tombstone deletes records, for each node that wrote them. The value is
+     * the highest Lamport counter among the individual tombstones that were replaced, and the record versions
+     * that they deleted.
      */
     private readonly horizon: ReadonlyMap<string, number>,
     /** Bloom filter of the tombstones' keys. */

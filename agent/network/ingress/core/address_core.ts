@@ -293,9 +293,9 @@ export class AddressCore {
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
     effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
-    // Unanswered probes do not prove that the floating address's owner is gone. The owner may never have
-    // responded, or this node's own cable may be unplugged. To rule out the latter, the `roll-call` effect
-    // checks that a majority of the machines is reachable.
+    // Check whether the floating address used to answer probes and has stopped. Even that does not prove that
+    // its owner is gone, because this node's own cable may be unplugged. So the `roll-call` effect then
+    // checks that this node can reach a majority of the machines.
     const hasFallenSilent = ++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined;
     if (role.kind === "successor" && hasFallenSilent && watch.reachedAt === undefined) {
       effects.push({ kind: "roll-call" });

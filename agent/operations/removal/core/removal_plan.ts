@@ -131,9 +131,9 @@ interface PlanContext {
 }
 
 /**
- * Returns the reasons why the state of other members keeps this node from being removed. All members must be
- * reachable, because only a volume's primary can replace this node's copy of the volume and its vote, and a
- * weakened cluster could lose its majority.
+ * Returns the problems of other members that keep this node from being removed. All other members must be
+ * reachable, for two reasons. Only a volume's primary can replace this node's copy of the volume and its
+ * vote. And with members down, the removal could cost the cluster its majority.
  */
 function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
   const blockers = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(

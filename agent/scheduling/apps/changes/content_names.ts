@@ -13,8 +13,8 @@ interface Files {
 }
 
 /**
- * Returns the HMAC key for naming an application's file contents: the key of the previous revision, or a new
- * random key.
+ * Returns the HMAC key from which the names of an application's stored files are derived. This is the
+ * previous revision's key, or a new random key if there is none.
  */
 export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
   return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));

@@ -34,8 +34,8 @@ export function lackOfMirrorPorts(
     (sum, { id }) => sum + Math.max(0, portsPerNode - (mirrors.get(id)?.length ?? 0)),
     0,
   );
-  // Report nothing if there are enough ports. Also report nothing if no node accepts mirrors at all, because
-  // a lack of ports is then not the cause.
+  // Each mirror needs a network port on its node. Return no warning if enough ports are free, or if no node
+  // accepts mirrors at all. In the latter case the mirrors are missing for another reason.
   if (needed <= free || nodes.length === 0) return undefined;
   return `the volumes need ${needed} more ports for mirrors, but only ${free} are left, so some will lack copies; ` +
     'add a node, or keep fewer copies with "volume set --copies"';

@@ -173,8 +173,9 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
 }
 
 /**
- * Returns a volume's list of copies and its mirror settings after another node has taken the volume over. The
- * mirrors are kept only if the primary's copy is still the same, and just its node's id has changed.
+ * Returns a volume's mirror settings and list of copies for when the node `to` becomes its primary. If that
+ * node uses the same copy as before, because only the node's id has changed, the mirrors stay listed.
+ * Otherwise the list is emptied.
  */
 function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
   if (mirroring === undefined) return {};

@@ -52,8 +52,9 @@ export async function beginCopy(
   const signal = AbortSignal.any([held.signal, interrupt.signal]);
   const stream = api.client(AppService).beginCopy(request, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
   application.sources!.copyId = (await stream.next().catch(api.failure(action, interrupt))).value.copyId;
-  // The open stream holds the lock on copying data. Ignore it if the stream breaks, although that releases
-  // the lock: from `copyId`, the agent can still detect that another client has begun to copy since.
+  // The agent holds the application's lock on copying data for as long as this stream is open. Ignore a break
+  // of the stream, although it releases the lock. If another client begins to copy afterwards, the agent
+  // detects that from `copyId`.
   stream.next().catch(() => {});
   await journal.add("copies", toJson(CopyRequestSchema, request));
   return lock.move();

@@ -30,7 +30,9 @@ export interface Migration {
   readonly volumeDirectories: readonly CopiedDirectory[];
   /** The seeded volumes, each with a service that mounts it. */
   readonly volumes: readonly { volume: string; service: Service }[];
-  /** Sent as `DeployRequest.take_over`. */
+  /**
+   * Tells the agent that the application is being migrated from Docker. Sent as `DeployRequest.take_over`.
+   */
   readonly takeOver: TakeOver;
   /** If set, overrides `--pull`. */
   readonly pullPolicy?: string;

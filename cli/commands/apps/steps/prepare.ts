@@ -1,4 +1,7 @@
-/** Step 4 of `up`: build the images, create the host paths, and seed the volumes. */
+/**
+ * The preparation step of `hypercore up`: builds the images, creates the host paths, and copies the initial
+ * files into the volumes.
+ */
 
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { Copier, planTransfers, requireSpace } from "../data/copier.ts";

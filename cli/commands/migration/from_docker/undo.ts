@@ -113,8 +113,8 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
   }
   for (const each of takeOvers.filter(({ isDiscarded }) => isDiscarded)) {
     await keepVolumes(each, undoing).catch((error) => {
-      // Only warn if the agent has clearly refused. Rethrow any other error, so that the undo journal is kept
-      // and this step is retried.
+      // If the agent has definitely refused to set the volumes aside, print a warning and continue. Rethrow
+      // any other error, so that the undo journal is kept and this step is retried.
       if (ConnectError.from(error.cause).code !== Code.FailedPrecondition) throw error;
       return warn(error);
     });
