@@ -71,8 +71,8 @@ export async function kernelLimitUses(containers: number, root = ""): Promise<Ke
   // is the number of entries in the whole table, so one line is enough.
   const entries = /\n([\da-f]+) /.exec(await readIfExists(`${root}/proc/net/stat/arp_cache`) ?? "")?.[1] ??
     "0";
-  // Estimate the inotify instances. With cgroups v2, containerd's shim uses one per container to watch for
-  // out-of-memory events. The kernel does not report how many others are in use.
+  // Estimate how many inotify instances are in use, because the kernel does not report that. With cgroups v2,
+  // containerd's shim uses one per container to watch for out-of-memory events.
   const watched = existsSync(`${root}/sys/fs/cgroup/cgroup.controllers`) ? containers : 0;
   const counts = [
     { name: "inotify instances", used: watched, parameter: INOTIFY },

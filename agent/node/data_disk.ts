@@ -27,7 +27,7 @@ export interface DataDisk {
 /** Returns an error message if the data directory's disk is not mounted, and undefined otherwise. */
 export function missingDisk({ dataDir, dataMount }: DataDisk): string | undefined {
   if (dataMount === undefined) return undefined;
-  existsSync(`${dataDir}/${FORMAT_FILE}`); // Accessing a file triggers an automount of the disk.
+  existsSync(`${dataDir}/${FORMAT_FILE}`); // the result is unused: this access only triggers an automount of the disk
   if (readMountTable().some(({ path, type }) => path === resolve(dataMount) && type !== "autofs")) {
     return undefined;
   }

@@ -90,7 +90,10 @@ export function connectApi(options: ClientOptions, io: Io): Api {
 interface Route extends Pick<Api, "address"> {
   /** Returns the HTTP/2 connection to the agent, which supports every kind of API call. */
   http2(): Promise<Http2Api>;
-  /** Transport that loads faster, for an agent on this machine. */
+  /**
+   * A lighter transport whose code loads faster than that of HTTP/2. Set only if the agent is on this
+   * machine.
+   */
   local?: Transport;
   /** Returns the headers with the API token; absent if the connection adds them. */
   authorization?(): Record<string, string>;

@@ -36,7 +36,7 @@ export class Monitor implements Disposable {
     this.#signal = signal;
   }
 
-  /** Opens a session, whose commands reject when `signal` aborts. */
+  /** Opens a QMP connection to a QEMU daemon. Its commands reject when `signal` aborts. */
   static async open(daemon: Daemon, signal: AbortSignal): Promise<Monitor> {
     const monitor = new Monitor(await daemon.connect("qmp"), signal);
     try {

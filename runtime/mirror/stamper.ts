@@ -150,9 +150,9 @@ export class Stamper {
   }
 
   /**
-   * Marks a mirror's copy as incomplete at the start of a resync. Stores this version of the copy together
-   * with the `pending` blocks that are still to be sent. If the resync is interrupted, it continues with
-   * these blocks and the mirror's dirty bitmap.
+   * Marks a mirror as incomplete at the start of a resync, by writing a special version stamp to it. Also
+   * stores the `pending` blocks that are still to be sent. If the resync is interrupted, the next one sends
+   * only these blocks and those in the mirror's dirty bitmap.
    */
   async markIncomplete(
     peerId: string,

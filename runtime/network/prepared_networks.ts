@@ -78,7 +78,7 @@ export class PreparedNetworks implements AsyncDisposable {
    * waits for removals that earlier calls have started.
    */
   clear(): Promise<unknown> {
-    const earlier = this.#clearing.catch(() => {}); // an earlier `clear` reports its errors to its own caller
+    const earlier = this.#clearing.catch(() => {}); // wait for an earlier call of `clear`, but leave its errors to its own caller
     return this.#clearing = allDone([earlier, this.#removeAll()]);
   }
 

@@ -6,7 +6,8 @@
 # or lost (with the reason why it cannot resume).
 # shellcheck shell=bash disable=SC2154 # supervisor.sh sets the other variables
 
-# /ram is a tmpfs with the files `memory` and `devices`. /key is a ramfs, which is never swapped.
+# The guest's state is kept in /ram, a tmpfs with the files `memory` and `devices`. The encryption key of the
+# suspended state is in /key, a ramfs, so that the key is never swapped to disk.
 readonly FILE=/suspended/memory.age KEY=/key/identity MAX_QMP_LINE=4096
 suspension=awake reason=
 

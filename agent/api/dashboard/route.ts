@@ -18,7 +18,8 @@ export function useRoute(): Route {
   useEffect(() => {
     const changed = () => setRoute(currentRoute());
     addEventListener("hashchange", changed);
-    // Effects run after the first paint, so the route may have changed before the listener was added.
+    // Read the route once more. This effect runs only after the first paint, and the route may have changed
+    // before the listener was added.
     changed();
     return () => removeEventListener("hashchange", changed);
   }, []);

@@ -130,7 +130,7 @@ export class ApiKey {
       return await this.#put({ replaces: NO_VERSION });
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
-      return await this.get(); // Another member has created the key concurrently, so read that one.
+      return await this.get(); // another member has created the API's TLS key at the same time, so use that key
     }
   }
 

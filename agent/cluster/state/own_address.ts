@@ -85,8 +85,8 @@ export class OwnAddress {
   }
 
   /**
-   * Re-evaluates the address after a change of the machine's network. `peers` are the last known addresses of
-   * the other members.
+   * Chooses this node's cluster address again after the machine's network has changed. `peers` are the last
+   * known addresses of the other members.
    */
   update(nowMs: number, { addresses, outward, peers }: MachineNetwork & { peers: readonly string[] }): void {
     const others = peers.filter((peer) => !addresses.some(({ address }) => address === peer));

@@ -50,7 +50,7 @@ export class ContainerTrial implements AsyncDisposable {
     if (performance.now() >= this.#reusedUntilMs) {
       this.#running ??= this.#run().finally(() => this.#running = undefined);
       using patience = new AbortScope([], { timeoutMs: waitMs });
-      await untilAborted(this.#running, patience.signal).catch(() => {}); // this rejects only on the timeout, after which the previous result is used
+      await untilAborted(this.#running, patience.signal).catch(() => {}); // rejects only on the timeout; the previous test container's result is then returned
     }
     return this.#failure;
   }

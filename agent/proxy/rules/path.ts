@@ -74,7 +74,7 @@ function folded(bytes: string): string {
 function trimmed(segment: string): string {
   let name = segment.replace(/\p{Cc}/gu, "").trim();
   if (name === "..") throw ambiguous();
-  // Trims in a loop, because a regular expression would take quadratic time.
+  // Remove trailing dots and spaces in a loop, because a regular expression would take quadratic time.
   while (name.endsWith(".")) name = name.slice(0, -1).trimEnd();
   return name;
 }

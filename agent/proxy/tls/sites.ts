@@ -43,7 +43,7 @@ export class Sites {
   /** Certificates by domain; wildcards have the form `*.example.org`. */
   readonly #certificates = new Map<string, DomainCertificate>();
   readonly #files?: KeyPair;
-  /** DNS names in the certificate of the operator's files. */
+  /** DNS names that the certificate from the operator's certificate file is valid for. */
   readonly #fileNames: ReadonlySet<string>;
   readonly #options: SiteOptions;
   readonly #hasRedirects: boolean;

@@ -169,7 +169,8 @@ export class ServiceJobs {
         signal,
       );
       const next = projects.afterJob(asked, { ...options, ...guarded });
-      // Do not record mounts that only the job's flags add, because they do not belong to the service.
+      // Store only the mounts that belong to the application's services. Leave out those that the job's
+      // command-line flags add for this one run.
       const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
       const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
       if (sources.choices.length === 0) await store.putDirectories(application, { ...next, mounts });

@@ -109,11 +109,11 @@ export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
   /**
-   * Implements `hypercore move`, after which a workload does not fail back automatically. See {@linkcode
-   * explicitMove}.
+   * Moves a workload at an operator's request (`hypercore move`). The workload then does not move back to its
+   * home node automatically. See {@linkcode explicitMove}.
    */
   explicitMove: Mover["move"];
-  /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
+  /** Moves this node's workloads to other nodes before the machine shuts down; see {@linkcode handOver}. */
   handOver(): Promise<void>;
 }
 

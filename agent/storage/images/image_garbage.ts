@@ -133,9 +133,8 @@ export class ImageGarbage {
         reserveOf(resource, { total, share }) + (resource === "bytes" ? bytes : 0);
       const levels = await engine.diskLevels();
       const level = levelOfImages(levels);
-      // Deleting images helps only if they are on the file system that needs space. Tell whether the two are
-      // the same by comparing their total sizes, because image layers and volumes can share a file system
-      // other than the data directory's.
+      // Delete images only if they are on the file system that lacks space. Two file systems are taken to be
+      // the same if they have the same total size.
       if ((levels[disk] ?? levels.data).total.bytes !== level.total.bytes || !lacks(level, wanted)) return;
       using patience = new AbortScope([signal], { timeoutMs: RECLAIM_MS });
       await untilAborted(this.#attempt(() => this.#free(wanted)), patience.signal);

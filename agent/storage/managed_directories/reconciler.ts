@@ -57,8 +57,8 @@ export class Reconciler {
   readonly #oldDirectories = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /**
-   * Number of calls of {@linkcode ban} so far. If it has changed during an operation, what the operation has
-   * learned about a volume may be outdated.
+   * Number of calls of {@linkcode ban}, which forbids mounting certain volumes. An operation compares the
+   * count before and after it waits, to detect that its information about a volume may be outdated.
    */
   #banCount = 0;
 

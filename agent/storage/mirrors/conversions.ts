@@ -16,7 +16,10 @@ import type { VolumeMount } from "./volume_mount.ts";
 /** Runs `work` while the volume's workloads are stopped. */
 type Pause = (work: () => Promise<void>) => Promise<void>;
 
-/** The `Pause` for a volume that no process is using, which runs the work directly. */
+/**
+ * The `Pause` function for a volume that no process uses. It has no workloads to stop, so it just runs
+ * `work`.
+ */
 const UNUSED: Pause = (work) => work();
 /** How often a conversion checks that its new disk image still accepts writes, in milliseconds. */
 const FLUSH_CHECK_MS = 5_000;

@@ -449,7 +449,8 @@ export class HeldVolume {
   async #lacksSpaceToStart(): Promise<boolean> {
     const { manager, ballast } = this.#context;
     const users = manager.usersOf(this.mount.name);
-    // Confirm that the node's disk is full, because a full volume or a kernel limit causes the same error.
+    // If a workload has failed to start with a "no space" error, confirm that the node's disk is really full.
+    // A full volume or a kernel limit causes the same error.
     return users.some(({ phase, reason }) => phase === "backing-off" && isDiskFull(reason)) &&
       await ballast.isFull();
   }

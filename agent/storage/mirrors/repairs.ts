@@ -227,8 +227,8 @@ export class Repairs {
   }
 
   /**
-   * Adds a copy to replace the copies `ids`, when the volume cannot be mounted without it. A failure is
-   * reported in {@linkcode problem}.
+   * Creates a new copy of the volume to replace the unusable copies `ids`. Called if the volume has too few
+   * copies to be mounted. A failure is reported in {@linkcode problem}.
    */
   async replace(ids: string[]): Promise<void> {
     this.#resetBackoff();

@@ -8,7 +8,7 @@ import type { Io } from "../../io.ts";
 import { hasDockerCommand } from "./deployment/docker_command.ts";
 import type { MigrationRecovery } from "./journal/cleanup_process.ts";
 
-/** Loads the migration from and to Docker. */
+/** Imports the module that migrates projects from and to Docker. It is loaded only when needed. */
 export function loadMigration() {
   return import("../migration/mod.ts");
 }

@@ -27,7 +27,7 @@ const UNPACKED = "package-";
 
 /** The machine that is prepared for virtual machines. */
 export interface VmMachine extends Pick<AgentSettings, "dataDir" | "vmKernel"> {
-  /** Directory that is treated as `/`. Empty for this machine. */
+  /** Directory that is treated as the machine's `/`. Empty to use the real root directory. */
   root: string;
   hasApt: boolean;
   host: Pick<VmHost, "missingPackages"> & { prepareGuest(): Promise<{ release: string }> };

@@ -21,7 +21,7 @@ export interface LabeledContainer {
 export interface LostRoutes {
   site: string;
   proxy: string;
-  /** Which of the two projects, `site` or `proxy`, does not migrate. Holds that project's name. */
+  /** Name of the project that stays in Docker. It equals either `site` or `proxy`. */
   staying: string;
   /** Traefik's rules or Caddy's site addresses, as the labels give them. */
   routes: string[];

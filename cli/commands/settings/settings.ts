@@ -20,7 +20,7 @@ interface Change {
   values: string[];
 }
 
-/** Runs `hypercore settings`. */
+/** Runs `hypercore settings`. Prints the cluster's settings and their values. */
 export async function settingsList(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const { settings } = await api.client(SettingsService).list({}).catch(

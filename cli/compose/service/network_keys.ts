@@ -77,8 +77,8 @@ export const NETWORK_KEYS: KeyReaders = {
   dns_search(value, { template }) {
     template.dnsSearch = textsOf(value).filter((domain) => domain !== "");
   },
-  // Only checks for aliases, which are unsupported. As in Docker, a container on a shared network is
-  // reachable by its own name anyway.
+  // Rejects entries of `external_links` that define an alias, which is unsupported. Other entries need no
+  // action: as in Docker, a container on a shared network is reachable by its own name.
   external_links(value) {
     for (const item of itemsOf(value)) {
       const [name, alias = name] = textOf(item).split(":");

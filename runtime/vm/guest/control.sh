@@ -65,9 +65,9 @@ exec 2>/dev/null
 trap '' PIPE
 while read -r command first second third; do
   case $command in
-    # start NAME BYTES SCOPE, followed by the process's spec. The process is killed when this connection
-    # closes. With SCOPE, its process group is killed too, unless `release` has reported that the process
-    # exited by itself.
+    # The command `start NAME BYTES SCOPE` starts a process, whose spec follows in the next BYTES bytes. The
+    # process is killed when this connection closes. If SCOPE is given, its process group is killed too,
+    # unless the command `release` has reported that the process exited by itself.
     start)
       own=/run/$first scope=$third
       mkdir "$own"

@@ -109,7 +109,8 @@ export class SyncPlan {
     for (const [nodeId, member] of this.#differing) {
       if (!this.#hasCapacity(nowMs)) break;
       if (!member.isPending || member.dueMs > nowMs || this.#running.has(nodeId)) continue;
-      // Do not fetch from a member whose records this node has meanwhile received from another member.
+      // Skip the fetch if the member's digest equals a current or earlier digest of this node's records. This
+      // node then already has all of that member's records.
       if (member.digest === own || this.#former.has(member.digest)) this.#differing.delete(nodeId);
       else {
         member.isPending = false;

@@ -240,7 +240,10 @@ export class ClusterCore {
     });
   }
 
-  /** Handles the result of the effect `fetch`. */
+  /**
+   * Handles the result of fetching another node's published state, which this state machine requested with
+   * the effect `fetch`.
+   */
   fetched(nowMs: number, nodeId: string, answer: StateUpdate | Error): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#sync.fetched(nodeId, answer);
@@ -541,7 +544,10 @@ export class ClusterCore {
     return this.#sync.hasJoined;
   }
 
-  /** Routes, outages and services by group, and published ports. A `routes` effect announces changes. */
+  /**
+   * The routing data for this node's proxy: the routes, outages and services of each application or
+   * standalone workload, and the published ports. The effect `routes` announces changes.
+   */
   get routePlan(): Omit<RoutePlan, "touch" | "servingChanged" | "update" | "list"> {
     return this.#routes;
   }

@@ -186,8 +186,9 @@ export class AppsCore {
     memory.begin();
     const steps = this.#steps(application, { memory, nowMs });
     const isPaced = steps.some(isAdditionalStart) && view.liveNodes().length > FEW_NODES;
-    // Start the first replica of every service before any second replica. Otherwise second replicas that wait
-    // for another service could use up the limit on concurrent starts.
+    // The number of concurrent starts is limited, so start the first replica of every service before any
+    // second replica. Otherwise, second replicas that wait for another service could use up the limit and
+    // keep that service from starting.
     if (isPaced) steps.sort((a, b) => slotOf(a) - slotOf(b));
     const effects = steps.map((step) => ({ application, key: keyOf(step), step })).filter(({ key, step }) =>
       !memory.isBackingOff(key, nowMs) &&

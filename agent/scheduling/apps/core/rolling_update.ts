@@ -155,10 +155,9 @@ export class RollingUpdate {
   }
 
   /**
-   * Returns the lanes (steps of the rolling update) that the rollout does not wait for. These have an old
-   * replica that a rollback has restored, and that is unhealthy or crashing. The rollout keeps that replica,
-   * and does not wait for other kept replicas either. Returns none if skipping them would stop the only
-   * working replicas.
+   * Returns the steps (lanes) of a rolling update that the rollout skips. A step is skipped if its replica
+   * was restored by a rollback, and is unhealthy or crashing. That replica is kept as it is, so waiting for
+   * it would be pointless. Returns none if skipping would stop the service's only working replicas.
    */
   #skipped(lanes: readonly Lane[]): Lane[] {
     const { rollout, instances } = this.#situation;

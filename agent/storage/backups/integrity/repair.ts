@@ -127,7 +127,8 @@ async function incomplete(
 ): Promise<readonly string[]> {
   if (snapshots.length === 0) return [];
   try {
-    // `--mode=raw-data` looks up every blob. `restic check` would not say which snapshots need a missing one.
+    // Check the snapshots with `restic stats --mode=raw-data`, which looks up each of their blobs and fails
+    // if one is missing. `restic check` would not say which snapshots are affected.
     const args = ["stats", "--no-lock", "--json", "--mode=raw-data", ...snapshots.map(snapshotArgument)];
     const { output } = await examined.restic.run(args, examined);
     if (JSON.parse(output).snapshots_count === snapshots.length) return [];

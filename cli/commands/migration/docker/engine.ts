@@ -13,7 +13,9 @@ const DEFAULT_ROOT = "/var/lib/docker";
 const ANSWER_MS = 30_000;
 /** Maximum size of a Docker command's output, in bytes. */
 const MAX_ANSWER_BYTES = 64 << 20;
-/** Maximum number of objects in one command line. */
+/**
+ * Maximum number of names of containers, volumes or other objects that are passed to one `docker` command.
+ */
 const MAX_NAMES = 500;
 const EMPTY_TAR = "\0".repeat(1024);
 /**

@@ -200,8 +200,8 @@ async function selectInDocker(
 ): Promise<Pick<SelectedProject, "options" | "compose">> {
   const { options, io } = selected;
   if (DockerEngine.find(io) === undefined) {
-    // After the migration back to Docker, the project's name is derived from the directory's name alone. Add
-    // `-p` if that differs from the application's name.
+    // Docker is not installed, so it cannot be asked for the project's name. Assume that Compose would derive
+    // it from the directory's name, and pass the application's name with `-p` if the two differ.
     const { folder, application: { name } } = selected.project;
     return {
       options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },

@@ -463,8 +463,8 @@ export class Failover implements RescheduleView {
     const { instances, requests } = this.#context;
     const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = replica && requests.templateOf(replica.application, id);
-    // Look for the stored spawn request on the nodes of all instances. The node of the current instance may
-    // have failed before storing the request, while the record of a previous node still exists.
+    // Look up the workload's stored spawn request under every node that has had an instance of it. The
+    // current node may have failed before it stored the request, while a previous node's record still exists.
     const stored = [best, ...instances.of(id)].values()
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
