@@ -50,7 +50,7 @@ export interface ApiListenerOptions {
   handler: ApiHandler;
   /** Whether HTTP/2 is served, which gRPC requires; true by default. */
   http2?: boolean;
-  /** {@linkcode MAX_CONNECTIONS} by default. */
+  /** Maximum number of open connections to the API port; {@linkcode MAX_CONNECTIONS} by default. */
   maxConnections?: number;
   /** Timeout for receiving a request's head, in milliseconds. Defaults to {@linkcode HEAD_TIMEOUT_MS}. */
   headTimeoutMs?: number;

@@ -269,8 +269,8 @@ export class Prober {
   }
 
   /**
-   * Pings a node at both its known address and the address that it now claims. Retries until one of them
-   * responds, for at most `rounds` rounds.
+   * Finds out where a node really is, by pinging both its known address and the address that it now claims.
+   * Retries until one of the two responds, for at most `rounds` rounds.
    */
   #checkPlaces(
     node: string,

@@ -169,9 +169,9 @@ export class BackEnds {
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      // If several mirrors seem stalled, the result may be only a guess, because a single mirror can cause
-      // that. This is the case if the probes could not tell which mirror blocks the writes. It is also the
-      // case during a resync, because QEMU then answers no probes while it waits for pending requests.
+      // Decide whether the list of stalled mirrors is only a guess. A single faulty mirror can make several
+      // look stalled in two cases: if the probes could not tell which mirror blocks the writes, and during a
+      // resync, when QEMU answers no probes while it waits for pending requests.
       const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
       const guess = isGuess && { isGuess };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };

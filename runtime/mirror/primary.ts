@@ -53,7 +53,10 @@ const CHECKPOINT_MS = 30_000;
  * much longer than it takes to drop a failed mirror, so a failed mirror does not make a flush fail.
  */
 const IDLE_MS = 30_000;
-/** How often a missing heartbeat or flusher process is restarted, in milliseconds. */
+/**
+ * How often to check whether a volume's heartbeat and flusher processes are running, and restart them if not,
+ * in milliseconds.
+ */
 const REVIVE_MS = 5_000;
 
 /**

@@ -118,7 +118,7 @@ export async function unpackFiles(
   await using process = new FileHelper("tar", [...args, "--ignore-zeros"], { writable: [path], signal });
   const fed = process.feed(data);
   await process.end();
-  // Rethrow any error of the archive's data source. tar cannot be relied on for that, because it reports
+  // If reading the archive has failed, throw that error. tar may not notice the failure, because it reports
   // success if the archive is cut off exactly between two files.
   const failure = await fed;
   if (failure !== undefined) throw failure;

@@ -74,8 +74,8 @@ export interface StoredVolume {
   /** Whether this node has allowed another node to take over the volume. */
   isReleased?: boolean;
   /**
-   * Whether this node has proposed to the cluster that it may use the volume only while it holds a lease,
-   * which allows another node to take over safely.
+   * Whether this node has asked the cluster to protect the volume with a lease. The node may then use the
+   * volume only while its lease is valid, so that another node can safely take over after the lease expires.
    */
   isLeased?: boolean;
   /** Whether the volume's data is, or may be, in a disk image, which is mounted at the volume's data path. */

@@ -82,7 +82,10 @@ export function previousName(name: string, atMs: number): string {
   return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
 }
 
-/** Reports whether a name is a {@linkcode previousName}. Only the names of anonymous volumes have two dots in a row. */
+/**
+ * Reports whether a name belongs to the earlier data of an anonymous volume, which was set aside under a name
+ * from {@linkcode previousName}. Only the names of anonymous volumes have two dots in a row.
+ */
 export function isPreviousName(name: string): boolean {
   return /\.\..+-previous-\d{8}-\d{6}$/.test(name);
 }

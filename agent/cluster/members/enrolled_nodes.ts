@@ -212,8 +212,8 @@ export class EnrolledNodes {
     await records.remove(`${MEMBER_PREFIX}${id}`);
     await records.remove(`${SUBNET_PREFIX}${id}`);
     await records.remove(`${PROXY_PREFIX}${id}`);
-    // Read the table directly: join tokens that the revoked node created are quarantined by now, so `list`
-    // omits them.
+    // Find the join tokens in the raw record table. `list` would omit the tokens that the revoked node
+    // created, because they are quarantined by now.
     for (const { key } of records.table.withPrefix(TOKEN_PREFIX)) await records.remove(key);
   }
 

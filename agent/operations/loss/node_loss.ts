@@ -508,9 +508,9 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      // Returns whether an instance of the workload is the restarted one. Ignores the leftovers of an
-      // interrupted move: the new instance if the move was rolled back, and the old instance if it was
-      // completed.
+      // Returns whether this instance of the workload is the one that was started as its replacement. After
+      // an interrupted move, only an instance with a higher generation counts, so that instances left over
+      // from the move are ignored.
       const isNew = ({ isLive, workload: instance }: ListedInstance) =>
         isLive && instance.status !== "stopping" && (move === undefined || instance.generation > generation);
       return found.kind === "found" ? found.instances.find(isNew)?.nodeName : undefined;

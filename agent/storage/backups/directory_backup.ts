@@ -180,7 +180,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   all.catch(() => {}); // awaited below
   let pausedAtMs = Infinity;
   try {
-    // Fails if restic exits before it has requested the parent snapshot.
+    // Wait until each restic process has requested the previous backup (its parent snapshot), where it is
+    // held until the workloads are paused. Fails if a process exits before that.
     await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
     await whilePaused(async (pauseSignal) => {
       using watch = watchRepositories(drafts);

@@ -22,8 +22,9 @@ my $instructions = pack "(SCCL)*", @filter;
 my $program = pack "S x6 P", @filter / 4, $instructions;
 my $listener_fd = syscall($sys_seccomp, $SET_MODE_FILTER, $NEW_LISTENER, $program);
 my $restic = $$;
-# On a node that is itself a container, seccomp may return no notification descriptor. Then restic writes all
-# zeros instead of leaving holes.
+# The parent process runs restic, and the child intercepts its writes of zeros. If this node is itself a
+# container, seccomp may provide no descriptor for intercepting them. restic then runs alone, and writes
+# zeros instead of leaving holes in files.
 if ($listener_fd < 0 || (fork // die "cannot start a process: $!\n")) {
   exec @ARGV or die "cannot run $ARGV[0]: $!\n";
 }

@@ -17,9 +17,9 @@ export const [ELIGIBLE_MS, INELIGIBLE_MS] = [60_000, 120_000];
  */
 const RECHECK_MS = 10_000;
 /**
- * How long a mirror's node may lack the capacity for the volume's workloads before its copy is replaced, in
- * milliseconds. Applies instead of {@linkcode INELIGIBLE_MS} if the node had the capacity before, and may
- * only be busy with a job or with another node's drain.
+ * How long a mirror's node may lack the capacity to run the volume's workloads before the mirror is moved to
+ * another node, in milliseconds. This limit applies if the node had enough capacity earlier, because it may
+ * only be busy for a while, for example with a job. Otherwise the limit is {@linkcode INELIGIBLE_MS}.
  */
 export const CROWDED_MS = 3_600_000;
 /** How long unused answers on which nodes could run a group of workloads stay cached, in milliseconds. */

@@ -39,7 +39,8 @@ export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<ty
 }
 
 /**
- * Throws `denied` for a client with a token, which could otherwise read any host directory through its copy.
+ * Throws `denied` unless the client is root on this node. A client with a token could otherwise read any host
+ * directory by copying it into a volume.
  */
 function requireRoot(context: HandlerContext): void {
   if (isRoot(principalOf(context))) return;

@@ -20,7 +20,10 @@ export interface Blocker {
   /** Names of the nodes that may be causing the problem that blocks the upgrade. */
   nodes: readonly string[];
   text: string;
-  /** Resync progress from 0 to 1. Set only if the blocker is a volume copy that is out of sync. */
+  /**
+   * If the upgrade is waiting for a volume copy that is out of sync, the progress of its resync from 0 to 1.
+   * Absent for other reasons.
+   */
   progress?: number;
 }
 

@@ -42,7 +42,7 @@ export const SERVICE_KEYS: KeyReaders = {
   volumes_from() {}, // Nothing to do here: `inheritVolumes` handles this Compose key later.
   tmpfs: readTmpfs,
   depends_on: readDependencies,
-  build() {}, // `readApplication` reads this key later.
+  build() {}, // Nothing to do here: `readApplication` handles this Compose key later.
   profiles() {},
 };
 

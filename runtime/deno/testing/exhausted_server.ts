@@ -28,7 +28,7 @@ try {
 } catch (error) {
   if (!(error instanceof Error && "code" in error && error.code === "EMFILE")) throw error;
 }
-files.pop()!.close(); // frees one descriptor for the client's end of the connection
+files.pop()!.close(); // Free one file descriptor for the client's end of the connection.
 const early = await Deno.connect({ hostname: "127.0.0.1", port });
 for (let turn = 0; turn < TURNS; turn++) await setImmediate();
 for (const file of files) file.close();

@@ -96,8 +96,8 @@ export class Ipv6Routing {
   }
 
   /**
-   * Returns whether the kernel has our nft chain that blocks routing for other machines. That shows that an
-   * agent with another data directory has enabled forwarding.
+   * Returns whether the kernel has our nft chain that keeps this machine from routing for other machines. If
+   * it does, IPv6 forwarding was enabled by an agent, possibly one with another data directory.
    */
   async #isGuarded(): Promise<boolean> {
     return (await this.#shell("nft list chains ip6")).includes(`\tchain ${GUARD_CHAIN} {`);

@@ -18,9 +18,9 @@ const FILTER_OFFSETS = [8, 12, 16, 20];
 /** Byte offset of the list of kept keys in an encoded range tombstone; see `encode`. */
 const KEPT_OFFSET = FILTER_BYTES + 4;
 /**
- * Wildcard writer id in a range tombstone's `horizon` (the highest deleted Lamport counter per writer). Its
- * counter applies to all writers. It is used if a tombstone's version vector was full, and so may have
- * omitted some writers.
+ * Writer id that stands for all nodes in a range tombstone's `horizon`, the map from each writing node to its
+ * highest deleted Lamport counter. It is needed when a deleted record's list of earlier writers was full, so
+ * that some of its writers may be unknown.
  */
 const ANY_WRITER = "*";
 

@@ -230,8 +230,8 @@ export class InstanceIndex {
   }
 
   /**
-   * Returns whether, since `sinceMs`, the node `nodeId` has confirmed that this node has the latest version
-   * of its published state.
+   * Returns whether this node's copy of the state of the node `nodeId` is known to be up to date, because
+   * that node has confirmed it since `sinceMs`.
    */
   isCurrent(nodeId: string, sinceMs: number): boolean {
     return this.#lookups.isCurrent(nodeId, sinceMs);

@@ -72,10 +72,10 @@ export function classifyRoutes(all: readonly HostRoute[]): Required<MachineRoute
 }
 
 /**
- * Chooses the address ranges for a new cluster that the operator has not `given`. For each range, takes the
- * first candidate that overlaps none of the host's routes, or else the first that overlaps only very broad
- * ones (`wideRoutes`), or else simply the first. The last fallback is acceptable because a single node works
- * with almost any range.
+ * Chooses the address ranges of a new cluster, except for those that the operator has `given`. For each
+ * range, takes the first candidate that overlaps none of the host's routes. If there is none, overlaps with
+ * very broad routes (`wideRoutes`) are accepted, and as a last resort any overlap, because a single node
+ * works with almost any range.
  */
 export function chooseRanges(given: Partial<Ranges>, { routes, wideRoutes = [] }: MachineRoutes): Ranges {
   const best = (candidates: readonly string[], others: (string | undefined)[]) => {

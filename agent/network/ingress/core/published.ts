@@ -19,7 +19,10 @@ export interface PublishedIngress {
   standings: Readonly<Record<string, ElectionState>>;
   /** The node's public addresses, for `--entry-command`. Empty if the node accepts no clients. */
   addresses: readonly string[];
-  /** For `--entry-command`: whether the node should get clients only if no other node can serve them. */
+  /**
+   * Whether clients should be directed to this node only if no other node can serve them. Applies only to the
+   * ingress that `--entry-command` manages.
+   */
   isLastResort?: boolean;
 }
 

@@ -44,8 +44,8 @@ export function chooseOutdated(
 }
 
 /**
- * Returns a warning for each surviving copy of a volume that is recovered without using any of its copies. A
- * copy survives if it is not on one of the lost nodes `ids`.
+ * For a volume that is recovered from a backup although some of its copies have survived, returns a warning
+ * for each such copy. The warning says why the copy is not used. `ids` are the lost nodes.
  */
 export function unusedCopies(
   register: Register,

@@ -39,8 +39,8 @@ export interface Snapshot {
   /** Status of the offsite backups; absent if no offsite target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /**
-   * Set if the effects of a node's failure must be predicted without probing the nodes. The prediction then
-   * assumes that all nodes have the images, and use the same `--quorum` as the local node.
+   * Set if the nodes were not probed. Predictions of what a node's failure would cause then assume that all
+   * nodes have the images, and use the same `--quorum` as the local node.
    */
   unprobed?: { needsNoMajority: boolean };
   /**

@@ -430,7 +430,10 @@ function withFailure(failures: AppRollout["failures"], revision: string, problem
  */
 const EMPTY_MS = 2_000;
 
-/** Input of {@linkcode removalSteps}. `target` and `rollout` are absent if their records are missing or unreadable. */
+/**
+ * What {@linkcode removalSteps} needs to know about an application that is being removed. Its desired
+ * revision (`target`) and its `rollout` are absent if their records are missing or unreadable.
+ */
 type RemovalSituation =
   & Pick<Situation, "nowMs" | "instances" | "memory" | "isStopped">
   & Partial<Pick<Situation, "target" | "rollout">>

@@ -32,7 +32,10 @@ export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
   nowMs: number;
 }
 
-/** Returns the home node of an application after a change, or undefined if it has none. */
+/**
+ * Returns the node on which an application normally runs (its home node) after a change of the application.
+ * Returns undefined if it has no home node.
+ */
 export function homeNodeAfter(before: HomeNode | undefined, change: HomeNodeChange): HomeNode | undefined {
   const kept = change.leavesPlace ? undefined : before;
   const chosen = becomesHomeNode(kept, change) ? homeNodeAt(kept, change) : kept;

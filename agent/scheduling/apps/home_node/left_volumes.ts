@@ -24,7 +24,7 @@ export interface LeftVolumesOptions {
   volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  /** Moves unused volumes of this node. */
+  /** Moves volumes that no workload uses from this node to the node `to`. */
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
   /** Makes this node the primary of unused mirrored volumes whose primary is unreachable. */
   takeOverUnused(names: string[], signal: AbortSignal): Promise<void>;

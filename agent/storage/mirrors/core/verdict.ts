@@ -86,9 +86,9 @@ export function judge({ holder, mirrors }: Evidence): Verdict {
 }
 
 /**
- * Decides from a brief measurement of packet loss whether a volume's primary or its mirrors are at fault. A
- * brief measurement can only show that the primary is fine. Returns undefined if a long measurement is
- * needed.
+ * Decides from a brief measurement of packet loss whether a volume's primary or its mirrors are at fault. The
+ * measurement is conclusive only if the primary has lost no packets. Returns undefined if a long measurement
+ * is needed.
  */
 export function judgeBriefly(evidence: Evidence): Verdict | undefined {
   const verdict = judge(evidence);

@@ -86,7 +86,10 @@ export async function planMounts(
   };
 }
 
-/** Like {@linkcode planMounts}, for a job. A job never creates managed directories. */
+/**
+ * Plans how a job gets the files that it mounts. Unlike {@linkcode planMounts} for a deployment, this never
+ * converts host directories to managed directories.
+ */
 export async function planJobMounts(job: Mounting): Promise<MountPlan> {
   const { project: { application }, known } = job;
   const { mounts, facts } = await gather(job);

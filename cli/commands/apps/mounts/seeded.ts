@@ -97,8 +97,8 @@ export async function seedPaths(
     const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[volume];
     using opened = openPath({ realPath: path });
     const { isDirectory } = opened.stat;
-    // Open the parent directory too: tar follows symbolic links in the directory part of a path, though not
-    // in the last component.
+    // Open the parent directory safely too, and give tar a path through that handle. Otherwise tar would
+    // follow symbolic links in the directory part of the path.
     using parent = openPath({ realPath: dirname(path) });
     const archive = pack(isDirectory ? opened.path : `${parent.path}/${basename(path)}`, {
       name: isDirectory ? "." : basename(label),

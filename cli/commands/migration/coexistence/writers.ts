@@ -53,8 +53,8 @@ export async function blockDocker(written: readonly WrittenPath[], start: Start)
   const containers = await checkContainers(written, start);
   if (containers === undefined) return;
   const live = written.map(({ path }) => path);
-  // Select the stopped containers to block. Containers of another Docker project in the same directory are
-  // included only if they write to the same files.
+  // Select the stopped containers that Docker must be kept from starting again. A container of another Docker
+  // project in the same directory is selected only if it writes to the same files as the application.
   const own = containers.filter((each) =>
     isStartedIn(each, start.project) && !each.State.Running &&
     (isOfApplication(each, start.project.application.name) ||

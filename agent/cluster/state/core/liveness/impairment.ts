@@ -37,16 +37,16 @@ export function impairmentOf(workload: WorkloadState, node: NodeFacts): Impairme
       reason: `its node "${node.name}" responds, but has not reported its current state yet`,
     };
   }
-  // A disk failure stalls a workload with unmirrored volumes. A workload with mirrored volumes is affected
-  // only if it reports a stall.
+  // If the node cannot write to its disk, a workload with unmirrored volumes counts as stalled. A workload
+  // with mirrored volumes counts as stalled only if a stall was reported for it.
   if (
     node.conditions.includes("disk") &&
     (stall || !mirrored && request && requestedVolumes(request).length > 0)
   ) {
     return { status: "stalled", reason: `its node "${node.name}" cannot write to its disk` };
   }
-  // Only a mirrored workload stalls when it is evicted. An evicted workload without volumes may keep serving
-  // until it is replaced.
+  // `givenUp` is the reason why the workload's node has evicted it. An evicted workload counts as stalled
+  // only if it has mirrored volumes. One without volumes may keep serving until it is replaced.
   if (mirrored && givenUp !== "") return { status: "stalled", reason: givenUp };
   return stall && { status: "stalled", reason: stall.reason };
 }
