@@ -223,6 +223,10 @@ export class Owner {
     await this.#insist(`hypercore remove --purge ${name} --yes`);
     const lists = await this.#must("hypercore apps; hypercore volume list", "/");
     if (lists.includes(name)) throw new Violation("expected data", "the purged application is still listed");
+    // A purge leaves the owner's own directory, and the next deployment would copy the old rows in it.
+    if (this.model.place === "cluster" && this.model.setup.startsWith("copied")) {
+      await this.#must(`rm -r ${directoryOf(this.model.file)}`);
+    }
   }
 
   async #checkOut(machine: Machine, directoryName: string): Promise<void> {
