@@ -170,8 +170,8 @@ export class DiskGuard {
   }
 
   /**
-   * Records a workload's measured disk usage, or undefined if the measurement failed. After the measurement,
-   * first call `observe` with the disk's free space, and then this method.
+   * Records the result of measuring a workload's disk usage. `used` is undefined if the measurement failed.
+   * Call `observe` with the disk's current free space before this method.
    */
   finish(id: string, used: number | undefined): void {
     const account = this.#accounts.get(id);

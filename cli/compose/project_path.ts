@@ -39,8 +39,8 @@ export function resolvePath(path: string): ResolvedPath {
   let reached = "/";
   while (names.length > 0) {
     reached = join(reached, names.shift()!);
-    // Links in /proc do not simply lead to the path that readlink reports, and the files there differ between
-    // processes.
+    // Refuse paths in /proc. They cannot be checked reliably, because they differ between processes, and
+    // their links do not always lead where readlink says.
     if (isWithin(reached, "/proc")) {
       throw new Error("it leads into /proc, which may expose HYPERCORE_* variables, such as the API token");
     }

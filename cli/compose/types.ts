@@ -170,7 +170,7 @@ export interface BuildInput {
    */
   role: "context" | "dockerfile" | "default-dockerfile" | "ignore-file" | "secret" | "direct";
   resolved: ResolvedPath;
-  /** The argument of the builder that names the path. */
+  /** The command-line argument of the image builder in which this path appears. */
   argument?: string;
   /**
    * The path as written at the end of the builder's argument, if that argument contains more than the path.

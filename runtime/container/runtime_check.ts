@@ -78,7 +78,10 @@ export class RuntimeCheck implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Starts checking. Calls `onResult` with the first result and with each change. */
+  /**
+   * Starts checking whether this node can run containers. Calls `onResult` with the first result, and
+   * whenever the result changes.
+   */
   start(onResult?: (failure: string | undefined) => void): void {
     this.#onResult = onResult;
     this.#timer = setInterval(() => {

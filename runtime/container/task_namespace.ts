@@ -152,8 +152,8 @@ export class TaskNamespace implements AsyncDisposable {
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
-    // `hasUserNamespaces` is true exactly for the runtimes that run containers on the host's kernel, so it
-    // also serves as `hasHostKernel`.
+    // The runtimes that support user namespaces are exactly those that run containers on the host's kernel,
+    // so one flag gives both values.
     const options = { snapshot, application, isFiltered, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
     // The user ids must fit into the user namespace even for a virtual machine, because virtiofsd accesses

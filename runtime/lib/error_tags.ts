@@ -23,8 +23,8 @@ const WORDS_OF_0_4_0 = {
   /** A node has too little free space for the data of a new volume. */
   "volume-disk-full": / (is|are) free/,
   /**
-   * The node that was chosen for a workload has started another workload since it offered to run this one, so
-   * its offer is no longer valid.
+   * The node chosen for a workload has rejected it, because that node has started another workload since it
+   * reported its free capacity.
    */
   "offer-outdated": /Cannot take the workload: another one has just started here/,
 };

@@ -58,7 +58,7 @@ export class PrivateChains {
   readonly #networks = new AddressGroups("networks");
   readonly #views = new AddressGroups("views");
 
-  /** Returns the chains for the current networks. */
+  /** Returns the nft chains that implement the given private networks. */
   of(rules: PrivateNetworkRules, options: PrivateChainsOptions): Chain[] {
     const { subnet, interfaces } = options;
     const local = rules.networks.flatMap(({ members }) => members).filter((address) =>

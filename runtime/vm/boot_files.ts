@@ -19,7 +19,10 @@ export interface BootFiles {
 /** Describes what a directory of boot files was built from. The manifest is written after the boot files. */
 interface Manifest {
   release: string;
-  /** Paths of the host files that went into the boot files. The first path is the kernel. */
+  /**
+   * Paths of the host files from which the virtual machines' boot files were built. The first path is the
+   * kernel.
+   */
   sources: string[];
   fingerprint: string;
   /**

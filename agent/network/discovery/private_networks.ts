@@ -236,8 +236,9 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Forgets the containers of private networks that were remembered from before the agent's restart, as soon
-   * as the cluster has current information about them. Returns whether anything was changed.
+   * After a restart, the agent uses the members of private networks that it had stored on disk. This drops
+   * each stored member as soon as the cluster has current information about it. Returns whether any was
+   * dropped.
    */
   #forgetKnown({ core, subnets }: NetworkCluster): boolean {
     const before = this.#remembered;

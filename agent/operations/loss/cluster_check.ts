@@ -583,9 +583,9 @@ export class ClusterCheck {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
     const published = publishedPorts(snapshot.workloads);
     const isPressing = failures === undefined;
-    // Decide whether the firewall can be read without its sets of IP addresses, which is faster. The sets are
-    // needed if ports are published: no probe comes from an external client's address, so only the sets show
-    // who can reach a port.
+    // Decide whether to skip the sets of IP addresses when reading the firewalls, which is faster. They must
+    // be read if ports are published: network probes cannot test access by external clients, so only these
+    // sets show who can reach a port.
     const isQuick = isPressing || failures.length + published.length === 0;
     await Promise.all(nodes.map(async (node) => {
       const partners = (failures ?? []).flatMap(({ from, to }) =>

@@ -292,8 +292,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Sends a state change to the proxy process, and returns the result. Returns an empty list without sending
-   * anything before the process has received this agent's full state, and after `freeze` was called.
+   * Sends a state change to the proxy process, and returns the result. Sends nothing and returns an empty
+   * list in two cases: the process has not received this agent's full state yet, or `freeze` was called.
    */
   async #change(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
     if (!this.#isRestored || this.#isFrozen) return [];

@@ -82,9 +82,9 @@ export class VolumeReceiver implements IncomingVolumes {
   }
 
   /**
-   * Fetches unused volumes from the node `from`, which has reserved them for the transfer. They must be all
-   * mirrored or all plain. This node becomes the primary of mirrored volumes at once, and of plain volumes
-   * only after `Handover.accept`.
+   * Moves volumes that no workload uses from the node `from` to this node. That node must have reserved them
+   * for the transfer. Either all or none of them must be mirrored. This node becomes the primary of mirrored
+   * volumes at once, and of unmirrored ones only after `Handover.accept`.
    */
   async take(
     volumes: readonly TransferredVolume[],

@@ -122,8 +122,8 @@ export class Leases implements AsyncDisposable {
     const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
     const lease = this.#track(volume);
-    // Update the watchdog's deadlines even if this volume needs no lease, because the workload may still have
-    // a deadline from another copy of the volume.
+    // This volume needs no lease. Still update the deadlines at which the watchdog stops workloads, to remove
+    // any deadline left over from an earlier copy of the volume.
     if (lease === undefined) return await this.#setFence();
     const lasts = (endMs: number) => endMs - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
     const isValid = () => !lease.isLeased || lasts(lease.endMs ?? 0);

@@ -32,8 +32,8 @@ type ExecMessage = MessageInitShape<typeof ExecRequestSchema>;
  */
 export async function exec(words: readonly string[], options: ExecCommandOptions, io: Io): Promise<number> {
   const id = requireId(options.id ?? await resolveName(words[0], { options, io }));
-  // With -T, use the same defaults as for a service. Only Compose has that flag, and Compose users expect
-  // standard input to be attached without -i.
+  // If `-T` is given, use the defaults for a Compose service even for a standalone workload. The flag comes
+  // from Docker Compose, whose users expect standard input to be attached without `-i`.
   const isService = id.includes("/") || options.tty === false;
   const command = options.id === undefined ? words.slice(1) : words;
   const args = command[0] === "--" ? command.slice(1) : command; // The separator `--` before the command is optional, as for `spawn`.

@@ -21,8 +21,8 @@ const [OLD_FD, REPLAYED_FD] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
  */
 const TARGET = "target";
 /**
- * A snapshot is killed when the free space comes this close to the disk's reserve, in bytes. The margin
- * exceeds what can be written between two measurements.
+ * A volume snapshot is aborted when the disk's free space falls to this many bytes above the space that must
+ * stay free. The margin is more than can be written between two measurements.
  */
 const MARGIN_BYTES = 256 << 20;
 /**

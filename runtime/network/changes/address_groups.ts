@@ -13,11 +13,12 @@ export interface AddressGroup {
 export interface GroupLookup {
   sets: NamedSet[];
   /**
-   * One nft lookup per level. A destination address can be in several groups, but an nft map has only one
-   * value per key. So level 0 handles each destination's first group, level 1 its second, and so on.
+   * The nft lookups that match a packet against the address groups. An nft map has only one value per key,
+   * but a destination address can be in several groups. So the lookup at index 0 handles each destination's
+   * first group, the next one its second, and so on.
    *
-   * `groups` maps each destination to the index of its group at this level. The nft condition `match` is true
-   * for a packet whose source is in that group.
+   * `groups` maps each destination to the index of the group that this lookup handles. The nft condition
+   * `match` is true for a packet whose source is in that group.
    */
   levels: { match: string; groups: ReadonlyMap<string, number> }[];
 }

@@ -37,10 +37,7 @@ export interface StateVersion {
 export interface RequestPlan {
   /** Published states of the workloads whose spawn requests must be written or updated. */
   wanted: readonly WorkloadState[];
-  /**
-   * Ids of workloads that cannot fail over yet. If their spawn requests are already stored, these are left
-   * unchanged.
-   */
+  /** Ids of workloads that cannot fail over yet. Their spawn requests are neither written nor removed. */
   kept: readonly string[];
 }
 

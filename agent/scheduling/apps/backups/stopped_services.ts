@@ -66,8 +66,8 @@ export class StoppedServices {
   }
 
   /**
-   * Stops the replicas whose images differ. Throws the errors of {@linkcode check}, and `unavailable` if a
-   * replica has not stopped in time.
+   * Before a restore, stops the replicas that run a different image than they did when the backup was made.
+   * Throws the errors of {@linkcode check}, and `unavailable` if a replica has not stopped in time.
    */
   async stop(signal: AbortSignal): Promise<void> {
     const { replicaStops, dataImages, watcher, recorded, action, by } = this.#options;

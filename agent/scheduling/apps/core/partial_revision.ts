@@ -83,9 +83,9 @@ export function partialRevision(
     services,
     previous: lastComplete(rollout.serving, serving),
     backup: serving.backup,
-    // If the old and the new revision ask for different numbers of volume copies, store neither number. This
-    // revision mixes services from both, so either number would change the copies of some volumes when
-    // replicas are next replaced.
+    // This revision mixes services from the old and the new revision. If those ask for different numbers of
+    // volume copies, leave the number unset, because either value would later change the copies of the other
+    // revision's volumes.
     copies: target.copies === serving.copies ? target.copies : undefined,
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);

@@ -185,8 +185,8 @@ export class RollingUpdate {
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });
     if (!isReturn) return pace && { ...pace, lanes };
-    // This update returns to an earlier revision. If the service has no update settings there, replace one
-    // replica at a time.
+    // This is a rollback to an earlier revision. Unless the service has update settings in that revision,
+    // replace one replica at a time.
     return {
       parallelism: 1,
       stopFirst: service?.stopFirst === true,

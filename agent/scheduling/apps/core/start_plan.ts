@@ -538,8 +538,9 @@ export function blockingReplicas(
 }
 
 /**
- * Reports whether a new and an earlier service were found to write to the same files. The two may be passed
- * in either order, because a rollback swaps their roles.
+ * Reports whether `sharedData` says that the services `a` and `b` write to the same files. One is from the
+ * new revision and one from the earlier. Their order does not matter, because a rollback swaps new and
+ * earlier.
  */
 export function sharesMounts(
   [a, b]: readonly [string, string | undefined],

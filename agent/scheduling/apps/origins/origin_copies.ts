@@ -153,8 +153,9 @@ export class OriginCopies {
   }
 
   /**
-   * Deletes the volumes whose initial copy from host files was left incomplete, and that `sources` replaces.
-   * Returns the records of where the remaining volumes' data came from.
+   * Deletes the volumes that an interrupted attempt has only partly filled with host files, if the new
+   * attempt (`sources`) fills them again. For each remaining volume, returns the record of where its initial
+   * data came from.
    */
   async #discard(
     { origins }: Directories,

@@ -257,9 +257,8 @@ function* reconcile(
 
 /**
  * Copies the data of the primary's unmounted volume to more mirrors, until there are `minCopies` copies. Uses
- * existing mirrors first, and then new ones. Returns the ids of all mirrors that now have the same data as
- * the primary, including those in `equal`. The list is shorter than needed if no more copies are possible
- * now.
+ * existing mirrors first, and then new ones. `equal` lists the mirrors that already have the primary's data.
+ * Returns the ids of all mirrors that have it afterwards, which may still be too few.
  */
 function* replenish(
   value: Register,
@@ -292,9 +291,9 @@ function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const isReplaced = age === "gone" || isDisputed(value, mirror.id);
   if (!isReplaced) {
     const { stamp } = yield* ownAge();
-    // Do not overwrite a mirror that is newer than the primary's copy, because its data is set aside after
-    // the mount. Also skip an in-sync mirror that has all writes: it must remain able to become the primary,
-    // so the next `reconcile` handles it.
+    // Decide whether this mirror may be overwritten with the primary's data. It may not if its data is newer;
+    // that data is preserved separately after the mount. Nor may it if it is in sync and has all writes,
+    // because it must remain able to become the primary. The next `reconcile` handles such a mirror.
     if (isFarBehind(stamp, age.stamp)) return false;
     if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
   }

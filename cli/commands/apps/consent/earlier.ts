@@ -99,7 +99,8 @@ async function hasHomeAt({ folder, application }: ProjectKey, api: Api): Promise
 function changedAtMs(link: string): number {
   try {
     const { ctime, mtime } = Deno.lstatSync(link);
-    // Deno rounds `ctime` down to whole seconds.
+    // Use `mtime` if it is later than `ctime`, which can happen because Deno rounds `ctime` down to whole
+    // seconds.
     return Math.max(ctime?.getTime() ?? Infinity, mtime?.getTime() ?? 0);
   } catch {
     return Infinity; // The symbolic link has just been removed, so treat it as recently changed.

@@ -37,8 +37,8 @@ interface HomeHistory {
   /** The host paths that the application's services have mounted, without symbolic links. */
   paths: readonly string[];
   /**
-   * Set if the project ran in Docker, but its containers have been removed. Any existing path may then have
-   * been mounted.
+   * Set if the project ran in Docker, but its containers have been removed. It is then unknown which host
+   * paths they mounted, so any existing path must be assumed to have been mounted.
    */
   isDownInDocker?: boolean;
 }

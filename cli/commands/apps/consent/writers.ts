@@ -96,7 +96,10 @@ export class Writers {
     return this.#around(resolved).some(({ isMounted }) => isMounted);
   }
 
-  /** Like {@linkcode couldWrite}, but a writable path inside the directory counts too. */
+  /**
+   * Whether a workload could have written to this directory or to any path inside it. {@linkcode couldWrite}
+   * considers only the directory itself.
+   */
   couldWriteInside(resolved: ResolvedPath): boolean {
     return this.couldWrite(resolved) || this.byPath.get(resolved.realPath)!.containsWritable;
   }

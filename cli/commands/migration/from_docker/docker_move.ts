@@ -89,9 +89,9 @@ export async function stopDocker(
 }
 
 /**
- * Records in the undo journal that the application and its new volumes are about to be deployed. Until this
- * is recorded, a rollback knows that the application cannot exist yet, and restarts Docker's containers
- * without asking the agent.
+ * Records in the undo journal of a migration from Docker that the application and its new volumes are about
+ * to be deployed. If a rollback finds no such entry, the application cannot exist yet, so the rollback just
+ * restarts Docker's containers without asking the agent.
  */
 export async function noteTakeOver({ move, journal }: MigrationContext): Promise<void> {
   const { application, copies } = move;

@@ -120,9 +120,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Restarts the failure timers of all absent nodes (unreachable nodes whose state is unknown). Called when
-   * this node regains a majority, because the remaining machines may be about to come back too. All nodes
-   * then count from the same time, so that they take turns in rescheduling as planned.
+   * Restarts the wait before rescheduling for all unreachable nodes whose state is unknown. Called when this
+   * node regains a majority, because those nodes may be about to come back too. It also gives all live nodes
+   * the same start time, which they need to take turns in rescheduling.
    */
   restartTimers(): void {
     const { nowMs } = this.#context;

@@ -47,8 +47,8 @@ export interface RescheduleView {
    */
   dependencyCount(id: string): number;
   /**
-   * Returns the dependency that a workload must wait for; undefined if there is none. `replica` must be
-   * passed if the workload is not lost.
+   * Returns the service that a workload depends on and must wait for before it is restarted elsewhere;
+   * undefined if there is none. `replica` must be passed if the workload's node has not failed.
    */
   dependencyWait(id: string, replica?: Replica): DependencyWait | undefined;
   /** Returns the ranking of the members that reschedule a lost workload. */
