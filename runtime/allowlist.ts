@@ -32,7 +32,7 @@ export interface AllowlistOptions {
 /** Name of the allowlist's file in the data directory. */
 export const ALLOWLIST_FILE = "allowed";
 
-/** The entry that grants the read-only Docker API to an application. */
+/** The allowlist entry that gives an application access to the read-only Docker API. */
 export const DOCKER_SOCKET = "docker-socket";
 
 const SHARE = "share:";

@@ -13,7 +13,10 @@ export interface StopOptions {
    * also limits the wait for in-flight requests to finish before the stop.
    */
   graceMs?: number;
-  /** Message for the operator that another instance replaces this one. If set, the container's writable layer is kept for a day. */
+  /**
+   * Set if the workload is stopped because another instance replaces it. Holds the message for the operator.
+   * The container's writable layer is then kept for a day.
+   */
   replaced?: string;
 }
 

@@ -237,7 +237,7 @@ export class Supervisor {
     const { id, spec, record } = workload;
     const { ledger, sleeper, options: { engine } } = this.#context;
     if (workload.phase !== "backing-off" || workload.hold !== undefined || record.isStopping) return;
-    const container = await engine.get(id).catch(() => undefined); // containerd may be unreachable
+    const container = await engine.get(id).catch(() => undefined); // if containerd is unreachable, treat the container as not running
     const isRunning = container?.status === "running";
     if (record.isAsleep && !isRunning && ledger.changeRefusal(id, spec) !== undefined) {
       workload.container = container;

@@ -38,7 +38,8 @@ export class LamportClock {
   }
 
   /**
-   * Advances the clock past a time from a push/pull or a snapshot. Returns false if that time is implausible.
+   * Advances this Lamport clock past a time that was received in a full state exchange (push/pull) or read
+   * from a snapshot. Returns false, and changes nothing, if that time is implausibly far ahead.
    */
   adopt(time: number): boolean {
     return this.#follow(time, Math.max(MAX_ADOPTED, this.#time + MAX_LEAP));

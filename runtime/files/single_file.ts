@@ -113,8 +113,8 @@ function notRegular(): RuntimeError {
 }
 
 /**
- * Implements `FileAccess.put`. `owner` is `UID:GID`. Error messages contain only the reason, without the
- * path.
+ * Writes one regular file into a container. `owner` is `UID:GID`. Error messages contain only the reason,
+ * without the path. Implements `FileAccess.put`.
  */
 export async function putFile(
   root: ContainerRoot,

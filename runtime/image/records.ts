@@ -130,7 +130,7 @@ export async function registerImage(
   const { image: previous } = await client.images.get({ name: image.name }, { signal });
   const { target: replaced, labels } = previous!;
   if (replaced!.digest === target.digest) {
-    if (image.isPulled) return; // the same image is already registered; if it came from an archive, a pull must not relabel it as pulled
+    if (image.isPulled) return; // the same image is already registered; keep its origin label, so that an image from an archive is not relabeled as pulled
   } else {
     const { registry, repository } = parseReference(image.name);
     const name = `${registry}/${repository}@${replaced!.digest}`;

@@ -32,7 +32,10 @@ export const RELAY_PREFIX = "relay-";
 const NEARLY_FULL_BYTES = 512 << 20;
 /** Interval between the probes of {@linkcode BackEnds.watch}, in milliseconds. */
 const WATCH_MS = 500;
-/** Default of {@linkcode CopyContext.hangMs}. */
+/**
+ * Default time without a completed write after which the primary's disk counts as hanging, in milliseconds;
+ * see {@linkcode CopyContext.hangMs}.
+ */
 export const HANG_MS = 20_000;
 
 /**

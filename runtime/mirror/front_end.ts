@@ -24,9 +24,10 @@ const [NODE, FILTER, OVERLAY] = [VOLUME_NODE, "filter", "overlay"];
 /** The errno that tells FUSE that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
 /**
- * Kinds of requests that the QEMU daemon behind a volume's loop device rejects in the slower replication
- * mode, in which a commit takes two network round trips. The loop device zeroes blocks by punching holes,
- * which QEMU 7.2 would acknowledge and then drop. After a rejection, the kernel writes zeros instead.
+ * Kinds of requests that the QEMU daemon behind a volume's loop device must reject in the slower replication
+ * mode (two network round trips per commit). The kernel zeroes blocks by punching holes, and QEMU 7.2 would
+ * acknowledge such a request without performing it. If the request is rejected, the kernel writes actual
+ * zeros.
  */
 const SLOW_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
 /**

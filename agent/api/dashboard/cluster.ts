@@ -14,7 +14,7 @@ export const MAX_EVENTS = 1_000;
 export class Cluster {
   readonly nodes = new Map<string, NodeView>();
   readonly workloads = new Map<string, WorkloadView>();
-  /** The events that the stream has sent, newest first. */
+  /** The cluster events that the agent has streamed to this page, newest first. */
   events: readonly ClusterEvent[] = [];
   /**
    * Number of times that the page has connected to the agent. Components fetch their data again when this

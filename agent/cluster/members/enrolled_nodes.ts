@@ -225,7 +225,10 @@ export class EnrolledNodes {
     return () => stops.forEach((stop) => stop());
   }
 
-  /** Creates a join token. Throws `precondition` in a cluster without a secret. */
+  /**
+   * Creates a token with which new nodes can join. Throws `precondition` if the cluster runs without a shared
+   * secret, and so does not use tokens.
+   */
   async createToken({ ttlMs, uses }: { ttlMs: number; uses: number }): Promise<JoinToken> {
     const { records, nowMs } = this.#options;
     const refuse = (code: "precondition" | "exhausted", reason: string) =>

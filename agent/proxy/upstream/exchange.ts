@@ -50,7 +50,10 @@ export interface ExchangeOptions {
    * error, unless the sink has failed.
    */
   sendBody?: (sink: ContentSink) => Promise<void>;
-  /** Called just before a request with `sendBody` is sent. From then on, the request cannot be retried. */
+  /**
+   * Called just before the proxy sends a request whose body it streams with `sendBody`. The body can be read
+   * only once, so the request cannot be retried after this call.
+   */
   onReady?(): Promise<void>;
   /**
    * Forwards an interim response (1xx) whose fields are in `buffer`. If absent, interim responses are

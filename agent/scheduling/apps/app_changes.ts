@@ -232,7 +232,10 @@ export class AppChanges {
     }
   }
 
-  /** See {@linkcode Remover.remove}. */
+  /**
+   * Marks an application for removal. Its replicas are then stopped and its records deleted. See {@linkcode
+   * Remover.remove}.
+   */
   remove(...args: Parameters<Remover["remove"]>): Promise<Removal> {
     return this.#remover.remove(...args);
   }

@@ -528,8 +528,8 @@ export class AppStore
 
   /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
   async addContents(name: string, contents: readonly Content[]): Promise<void> {
-    // For a new application, store even the contents that seem to exist. An application of the same name may
-    // just have been removed, and the deletion of its contents may reach this node later.
+    // For a new application, store every file content again, even if its record already exists. That record
+    // may belong to a just removed application of the same name, and its deletion may reach this node later.
     const isNew = !this.#names.has(name);
     for (const { digest, data } of contents) {
       const content = `${CONTENT}${name}/${digest}`;

@@ -8,7 +8,10 @@ import { type Container, dockerId } from "./containers.ts";
 
 /** Docker's value for a time that is not set. */
 const NEVER = "0001-01-01T00:00:00Z";
-/** Shown instead of the command. Glances fails on a container without a command. */
+/**
+ * Placeholder that the emulated Docker API reports as each container's command, because the real command is
+ * not disclosed. It is not empty, because the monitoring tool Glances would then fail.
+ */
 const HIDDEN_COMMAND = "(hidden)";
 const UNITS = [["days", 86_400_000], ["hours", 3_600_000], ["minutes", 60_000], ["seconds", 1_000]] as const;
 

@@ -131,8 +131,8 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   /**
-   * Returns whether the workload is running on this node although a failure to start it was recorded. That
-   * happens if this node refuses to accept a workload that it already runs, for example while it reports a
+   * Returns whether the workload is running on this node. That is possible even after a failed start was
+   * recorded, because this node may have refused a second start request, for example while it reported a
    * fault.
    */
   #runsHere({ workloadId }: VmSpawnRequest, volumes: readonly Register[]): boolean {

@@ -10,9 +10,9 @@ export interface KnownCounts extends Disposable {
 }
 
 /**
- * Lets concurrent placements on this node count the workloads that the others have just placed. Otherwise
- * they would all see the same load on the nodes, and choose the same one. A placement that begins later needs
- * no such help, because the nodes then report those workloads themselves.
+ * Shares the number of workloads per node among the placements that run concurrently on this node. Otherwise
+ * they would all see the same load, and choose the same node. A placement that begins later does not need
+ * these counts, because the nodes' own reports then include the new workloads.
  */
 export class WorkloadCounts {
   readonly #placements = new Set<Map<string, number>>();

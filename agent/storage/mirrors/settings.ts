@@ -155,9 +155,9 @@ export class SettingsManager {
           );
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
-          // Whether the volume was just filled with initial data, and is still a plain directory. It must be
-          // converted to a disk image even if this start changes no settings, because another workload that
-          // shares it may already have changed them.
+          // Whether the volume was just filled with initial data, and is still a plain directory. Such a
+          // volume must be converted to a disk image now, even if this workload changes no mirror settings:
+          // another workload that shares the volume may already have changed them.
           const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
           // Delay creating mirrors while the volume is being filled with initial data. Mirrors should go to

@@ -12,7 +12,10 @@ import { findProject, type Lookup, resolveApplication, resolveName } from "../pr
 
 type Options = ClientOptions & { verbose?: true; json?: true };
 
-/** Runs `hypercore rollback [APP] [REVISION]`. */
+/**
+ * Runs `hypercore rollback [APP] [REVISION]`. Deploys an earlier revision of the application again, and
+ * follows its rollout.
+ */
 export async function rollback(
   given: string | undefined,
   number: number | undefined,

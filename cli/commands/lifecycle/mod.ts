@@ -30,7 +30,7 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
     .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
 }
 
-/** Adds the lifecycle commands other than `stop`. */
+/** Adds `start`, `restart` and the other lifecycle commands to the CLI. `stop` is added separately. */
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
   targetCommand(program, "start").description("start stopped services or workloads")
     .addOption(impliedOption("--wait"))

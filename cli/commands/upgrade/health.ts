@@ -116,8 +116,9 @@ export class HealthWait {
   constructor(private readonly stableMs: number) {}
 
   /**
-   * Records the result of a health check, and returns whether the wait has succeeded, continues or has
-   * failed.
+   * Records the problems (`blockers`) that a health check of the upgrade has found. Returns "well" once there
+   * have been none for `stableMs`, "failed" if they persist for too long without progress, and otherwise
+   * "waiting".
    */
   next(blockers: readonly Blocker[], nowMs: number): "well" | "waiting" | "failed" {
     if (blockers.length === 0) {

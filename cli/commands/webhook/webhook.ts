@@ -13,7 +13,10 @@ import { readValue } from "../secrets/secret.ts";
 
 type Options = ClientOptions & { json?: true };
 
-/** Runs `hypercore webhook set`. `after` is in milliseconds. */
+/**
+ * Runs `hypercore webhook set`. Reads the URL of the alert webhook from the user, and stores it in the
+ * cluster. The option `after` is in milliseconds.
+ */
 export async function webhookSet(options: Options & { after: number }, io: Io): Promise<number> {
   const url = new TextDecoder().decode(await readValue("the webhook's URL", io)).trim();
   const api = connectApi(options, io);

@@ -72,7 +72,7 @@ export async function logs(given: readonly string[], options: LogsOptions, io: I
   }
 }
 
-/** Prints the responses. Returns the exit code. */
+/** Prints the log lines that the agent streams, with notes about missing logs. Returns the exit code. */
 async function print(
   responses: AsyncIterable<ReadLogsResponse>,
   options: LogsOptions,

@@ -18,7 +18,7 @@ export function readLogging(value: Value, { project: { notes }, template }: Serv
   }
   const others = [...options.keys()].filter((key) => !LIMITS.includes(key));
   if (isFile && others.length > 0) notes.detail(value, `${others.join(" and ")} have no effect`);
-  // Without max-size Docker ignores max-file.
+  // Apply no log limits unless the option `max-size` is set. Docker also ignores `max-file` in that case.
   const size = options.get("max-size");
   if (size === undefined) return;
   const { logMaxBytes, logMaxFiles } = limitsOf(value, options);

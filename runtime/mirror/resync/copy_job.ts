@@ -73,8 +73,8 @@ export class CopyJob {
   #events: JobEvent[] = [];
 
   /**
-   * All jobs of a daemon must share `turn`, because a daemon accepts one monitor session at a time. All calls
-   * reject when `signal` aborts.
+   * `turn` is a lock for the QEMU daemon's monitor. All copy jobs of a daemon must share it, because a daemon
+   * accepts one monitor session at a time. All calls reject when `signal` aborts.
    */
   constructor(
     readonly name: string,

@@ -77,7 +77,10 @@ export class Relay {
     return this.#scope.signal;
   }
 
-  /** Connects to the peer, and starts probing it. Call {@linkcode end} even after a failure. */
+  /**
+   * Starts the QEMU daemon that relays a resync's blocks to or from the other node, and begins to check that
+   * the node responds. Call {@linkcode end} even after a failure.
+   */
   async start(): Promise<void> {
     const { link: { peer, key, host, port }, direction } = this.#options;
     const writable = direction === "send";

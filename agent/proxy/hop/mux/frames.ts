@@ -39,7 +39,7 @@ export function writeHeader(
   at: number,
   { type, flags, streamId, length }: FrameHeader,
 ): void {
-  view.setUint16(at, type); // This also writes the protocol version, 0, into the high byte.
+  view.setUint16(at, type); // the high byte of this field is the protocol version, which is 0
   view.setUint16(at + 2, flags);
   view.setUint32(at + 4, streamId);
   view.setUint32(at + 8, length);

@@ -1,4 +1,4 @@
-/** The types that all changes of an application share. */
+/** Types that are shared by all operations that change an application, such as a deployment or a rollback. */
 
 import type { BackupPolicy } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {

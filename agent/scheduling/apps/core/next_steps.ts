@@ -298,7 +298,7 @@ function followNodes(situation: Situation): AppStep[] {
   const { serving, instances, memory, nowMs } = situation;
   const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
   if (services.length === 0) return [];
-  // Poll, because a change to a node does not trigger an evaluation of the application.
+  // Schedule another check, because nodes that join or leave do not trigger an evaluation of the application.
   memory.wakeAt(nowMs + SWEEP_MS);
   const live = situation.liveNodes();
   const ids: string[] = [];

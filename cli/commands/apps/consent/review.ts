@@ -103,8 +103,8 @@ export async function reviewConsent(
     // consent.
     ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
   ];
-  // Also store consent for the symbolic links that are harmless now. They then stay allowed with the same
-  // target if a service later gets write access to their directory.
+  // Store what the user has approved, and also the symbolic links that needed no approval. Such a link then
+  // stays allowed, with the same target, if a service later gets write access to its directory.
   const remembered = [
     ...asked.filter(({ kind }) => kind !== "grant"),
     ...linked.map(linkAccess),

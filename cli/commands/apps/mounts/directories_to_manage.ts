@@ -47,7 +47,10 @@ export interface ManagedDirectoryFacts {
   readonly obstacles: ReadonlyMap<string, string>;
 }
 
-/** The result of {@linkcode directoriesToManage}. */
+/**
+ * Which host directories are to be converted to managed directories, and why others cannot be. Returned by
+ * {@linkcode directoriesToManage}.
+ */
 export interface ManagedDirectoryChoice {
   /** The directories to convert. They are not nested, and do not overlap an existing managed directory. */
   readonly folders: readonly string[];

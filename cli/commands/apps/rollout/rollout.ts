@@ -153,8 +153,8 @@ class RolloutView {
       return;
     }
     const slots = this.#services.get(service) ?? new Map<number, string>();
-    // Slot 0 is a progress message about the whole service. It replaces the messages about the individual
-    // replicas.
+    // A message with `slot` 0 is about the whole service, and replaces the progress messages about its
+    // individual replicas.
     if (slot === 0) slots.clear();
     else slots.delete(0);
     this.#services.set(service, slots.set(slot, printable(text)));

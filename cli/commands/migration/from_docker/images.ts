@@ -47,7 +47,8 @@ export async function findImages(
     const isBuilt = ownerOfImage(reference) !== undefined;
     const all = containersOf(service, project);
     const ran = all.filter(({ State }) => State.Running || !all.some((each) => each.State.Running));
-    // Ignore containers whose image the Compose file no longer names. The Compose file takes precedence.
+    // Ignore Docker containers that run a different image than the Compose file now names, because the
+    // Compose file takes precedence.
     const named = ran.filter(({ Config }) =>
       isBuilt || parseImageName(Config.Image)?.name === reference.name
     );

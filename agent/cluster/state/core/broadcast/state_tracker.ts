@@ -284,8 +284,9 @@ export class StateTracker {
       const { incarnation, version } = update.state!;
       const isAhead = incarnation > own.at.incarnation ||
         (incarnation === own.at.incarnation && version > own.at.version);
-      // Raise this node's incarnation number only if the state's signature is valid, so that a forged state
-      // cannot do so.
+      // Another node has a state of this node that seems newer than the current one. Raise this node's
+      // incarnation number to supersede it, but only if its signature is valid, so that a forged state cannot
+      // force that.
       if (isAhead && table.isAuthentic(update)) own.outbid(incarnation, wallMs);
       return { kind: "old" };
     }

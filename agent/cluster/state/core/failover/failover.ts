@@ -469,8 +469,8 @@ export class Failover implements RescheduleView {
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
       );
-    // If the application's revision has all that is needed to start the replica, use its template. A replica
-    // that has just started may have no stored spawn request yet.
+    // Prefer the service's template from the application's revision, if it has all that is needed to start
+    // the replica. A replica that has just started may have no stored spawn request yet.
     const preferred = isInRevision(best.state) ? template : undefined;
     const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
     return request &&
