@@ -69,7 +69,10 @@ function time(text: string): number | undefined {
   return text !== "" && Number.isSafeInteger(value) && value >= 0 ? value : undefined;
 }
 
-/** Formats changes as lines to append to a snapshot, and decides when to compact it. */
+/**
+ * Keeps track of Serf's snapshot file, which lists the alive members and the Lamport clocks. Formats changes
+ * as lines to append to the file, and decides when to compact it.
+ */
 export class SnapshotLog {
   readonly #alive: Map<string, string>;
   readonly #clocks: SnapshotClocks;

@@ -74,8 +74,8 @@ async function holdNamespace(stack: DisposableStack): Promise<number> {
 }
 
 /**
- * Mounts all layers of a snapshot as read-only lower layers, so that the container can restart while they are
- * mounted.
+ * Mounts a container's file system read-only. All layers of its snapshot, even the writable one, are used as
+ * lower layers of the overlay, so that the container can restart while this mount exists.
  */
 async function mountLayers(pid: number, snapshot: readonly SnapshotMount[]): Promise<void> {
   const layers = snapshotLayers(snapshot);

@@ -173,8 +173,9 @@ class Load {
     };
     const selected = await selectImage(top, { image, host, source });
     if (knownLayers !== undefined && selected.indexes.length > 0) {
-      // For an untrusted archive, register only this platform's manifest instead of the whole index. Only
-      // that manifest is checked here, and a node on another platform would use one of the unchecked ones.
+      // For an untrusted archive, register only this platform's manifest instead of the whole multi-platform
+      // index. The other platforms' manifests are not verified here, so other nodes must not be able to use
+      // them.
       return await this.#register(selected.manifest, { image, onName, knownLayers });
     }
     const { parsed } = selected.manifest;

@@ -106,7 +106,7 @@ export class LeftoverExecs implements AsyncDisposable {
     }
   }
 
-  /** Stops the cleanup. The next agent continues it. */
+  /** Stops killing the leftover exec processes in the background. The next agent kills the remaining ones. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#background;

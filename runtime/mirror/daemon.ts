@@ -264,7 +264,10 @@ export class Daemon {
     return { "qom-type": "tls-creds-psk", id, endpoint, dir: id, priority: CIPHERS };
   }
 
-  /** Returns whether {@linkcode credentials} has written this key for the QEMU object `id`. */
+  /**
+   * Returns whether `key` is the TLS pre-shared key that {@linkcode credentials} has stored for the QEMU
+   * object `id`.
+   */
   async hasKey(id: string, key: string): Promise<boolean> {
     return await readIfThere(`${this.dir}/${id}/keys.psk`) === `qemu:${key}\n`;
   }

@@ -170,9 +170,9 @@ export class FrontEnd {
   }
 
   /**
-   * Path of a second FUSE file with the volume's blocks. It is used for all I/O that does not come from the
-   * loop device, such as heartbeats. Writes to this file must go through the page cache, so that the kernel
-   * serializes them.
+   * Path of a second FUSE file that exposes the volume's blocks, besides the file behind the loop device. The
+   * agent uses it for all other I/O, such as heartbeat writes. Writes to this file must go through the page
+   * cache, so that the kernel serializes them.
    */
   get side(): string {
     return sideFile(this.#context.dir);

@@ -343,7 +343,10 @@ export function checksum(block: Uint8Array): Uint8Array {
   return createHash("sha256").update(block).digest();
 }
 
-/** Runs up to {@linkcode QUEUE_DEPTH} workers, which share one iterator over the block ranges. */
+/**
+ * Runs up to {@linkcode QUEUE_DEPTH} calls of `work` concurrently. They share one iterator over the block
+ * ranges, so each range is processed once.
+ */
 async function inParallel(
   runs: readonly BlockRange[],
   work: (runs: Iterable<BlockRange>) => Promise<void>,

@@ -36,9 +36,10 @@ interface Baseline {
 }
 
 /**
- * Writes version stamps to the copies of a mounted volume, and tracks the stamp at which each mirror's dirty
- * bitmap starts. A disk image that had no stamp when it was mounted gets none, and each resync then compares
- * all blocks.
+ * Writes version stamps, which mark how recent the data is, to the copies of a mounted volume. Also tracks
+ * the stamp since which each mirror's dirty bitmap has recorded changed blocks.
+ *
+ * A disk image that had no stamp when it was mounted gets none. Each resync then compares all blocks.
  */
 export class Stamper {
   readonly #image: Image;

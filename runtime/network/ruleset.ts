@@ -510,8 +510,8 @@ function mapElements(
 function removeChains(table: string, address: string): string[] {
   return RULE_MAPS.flatMap((map) => {
     const name = chainName(map, address);
-    // Add each object before deleting it. In nft, deleting a missing object fails, but adding an existing one
-    // succeeds.
+    // To make the removal idempotent, add each chain and map element before deleting it. In nft, deleting a
+    // missing object fails, but adding an existing one succeeds.
     return [
       `add chain ${table} ${name}`,
       ...jumpElements(table, { map, address }).flatMap((element) => [`add ${element}`, `delete ${element}`]),

@@ -24,8 +24,9 @@ export class SourceDisks {
     const managed = managedMounts(table);
     for (const path of paths) {
       const mountPoint = mountsAt(path, table)[0]?.path ?? "/";
-      // Do not remember a mount point for a path on the root file system. Do not remember one for a path in a
-      // managed directory either, because the agent itself mounts and unmounts those.
+      // Record the mount point of each path's disk, to detect later that the disk is not mounted. Skip paths
+      // on the root file system, which is always mounted, and paths in managed directories, which the agent
+      // itself mounts and unmounts.
       if (mountPoint === "/" || managed.some((each) => isWithin(path, each.path))) delete mountPoints[path];
       else mountPoints[path] = mountPoint;
     }

@@ -129,8 +129,8 @@ export class EnrolledNodes {
   }
 
   /**
-   * Like {@linkcode isMember}, but waits up to {@linkcode ENROLLED_WAIT_MS} for the record of a node that another member has just
-   * enrolled.
+   * Returns whether a node is a member. If it is not, waits up to {@linkcode ENROLLED_WAIT_MS} for its member
+   * record to arrive, because another member may have just enrolled it.
    */
   async becomesMember(nodeId: string): Promise<boolean> {
     if (this.isMember(nodeId) || this.isDenied(nodeId)) return this.isMember(nodeId);

@@ -64,8 +64,8 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
       const value = text.replace(WORKLOAD_ID, (id) => {
         const own = this.nameOf(id);
         name ||= own;
-        // Keep the id if the text already contains the name, because the id then distinguishes two workloads
-        // with that name.
+        // Replace the workload's id with its name, unless the text already contains that name. The id is then
+        // needed to distinguish two workloads with the same name.
         return own === "" || text.includes(`"${own}"`) ? id : own;
       });
       event = { case: "note", value };

@@ -88,7 +88,7 @@ export class CertificateRecords {
     await this.#records.remove(keyOf(CERTIFICATE_PREFIX, name));
   }
 
-  /** Returns all orders by domain. */
+  /** Returns all stored certificate orders, by domain. */
   orders(): Map<string, StoredOrder> {
     const names = [ORDER_PREFIX, REQUEST_PREFIX].flatMap((prefix) => this.#records.list(prefix).map(nameOf));
     return new Map(names.flatMap((name) => {

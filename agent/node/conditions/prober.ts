@@ -12,9 +12,9 @@ export const TICK_MS = 1_000;
  */
 const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS];
 /**
- * Maximum interval between two runs of a health probe, in milliseconds. If all nodes get the same problem at
- * once, this ensures that each one suspects its own component before any of them reports a failure. No node
- * then takes over workloads that it could not run either.
+ * Maximum interval between two runs of a probe of the node's own health, in milliseconds. It is short enough
+ * that, if all nodes get the same problem at once, each notices its own problem before any other node reports
+ * a failure. No node then takes over workloads that it could not run either.
  */
 export const MAX_PROBE_MS = FAILURE_MS - DOUBT_MS - TICK_MS;
 /** Factor by which the timeouts are extended for a component that is slow but still working. */

@@ -22,8 +22,8 @@ const JOINING_MS = 60_000;
  */
 const CONFIRM_MS = 30_000;
 /**
- * A rollout that is older than this when this node first hears of it is not treated as having just begun, in
- * milliseconds. The value allows for clock skew.
+ * Maximum age of a rollout, in milliseconds, at which it still counts as just begun when this node first
+ * learns of it. The value allows for clock skew.
  */
 const OLD_ROLLOUT_MS = 60_000;
 

@@ -196,9 +196,9 @@ export class Recovery {
           `${reason}; the volume was skipped because no workload uses it, and restic can read its files until this backup expires`,
         );
       };
-      // Recover the volumes that only preserve old or diverged data last, and only if they fit. The disk
-      // image of a diverged mirror can become as large as its former disk, because a restore fills the holes
-      // of a sparse file.
+      // Some volumes only preserve old or diverged data under a timestamped name. Recover those last, and
+      // skip them if the disk has no space. They can be very large, because a restore fills the holes of a
+      // sparse disk image.
       if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoSpace });
       else volumes.push(recovered);
     }

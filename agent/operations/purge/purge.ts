@@ -128,9 +128,9 @@ export class Purge {
     const { application, volumeIds } = this.#request;
     const { homes } = this.#options.registers.records;
     const agreed = volumes.filter((volume) => volumeIds.includes(volume.id) && isPurgeable(volume));
-    // If the application's home node (which had its managed directories) was declared lost, delete that
-    // node's record of the directories. The record protects their volumes from deletion, and the lost node
-    // can no longer withdraw it. Do this only if the user has agreed to delete all of these volumes.
+    // The application's home node lists its managed directories in a record, which protects their volumes
+    // from deletion. If that node was declared lost, it can never delete the record, so delete it here. Do so
+    // only if the user has agreed to delete all of these volumes.
     const isAgreed = ({ volume }: { volume: string }) =>
       volumes.every((each) => each.name !== volume || agreed.includes(each));
     if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);

@@ -90,7 +90,7 @@ export class Settings implements Feature {
     void this.#follow();
   }
 
-  /** Applies the settings before the node serves clients. */
+  /** Applies the cluster-wide settings to this node, before the node serves clients. */
   async start(): Promise<void> {
     this.#isComplete = this.#hasAllRecords();
     await this.#follow();

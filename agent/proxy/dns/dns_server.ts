@@ -76,7 +76,10 @@ export type Resolution =
   | {
     type: "forward";
     servers: readonly string[];
-    /** IPv4 and IPv6 addresses of the name. If present, only queries for other types of records are forwarded. */
+    /**
+     * The name's IPv4 and IPv6 addresses, if they are known locally. Queries for addresses are then answered
+     * from this list, and only other queries are forwarded.
+     */
     addresses?: readonly string[];
     /**
      * Whether the container may resolve only public names. Answers with private IP addresses are then hidden

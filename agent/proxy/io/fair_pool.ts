@@ -147,8 +147,8 @@ interface Holding {
    */
   slots: Map<PoolSlot, string>;
   /**
-   * For a client, the number of its pool slots per workload. For a workload, the number of its pool slots per
-   * client.
+   * The number of pool slots, broken down by the other party. If this entry belongs to a client, the keys are
+   * workloads. If it belongs to a workload, the keys are clients.
    */
   counts: Map<string, number>;
 }

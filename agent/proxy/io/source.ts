@@ -29,7 +29,9 @@ export class Source {
   readonly #isSecure: boolean;
   #failure?: { error: unknown };
   #pending?: Promise<number>;
-  /** Whether a {@linkcode Source.fill} waits for the pending read. */
+  /**
+   * Whether a call of {@linkcode Source.fill} is currently waiting for the pending read from the connection.
+   */
   #isAwaited = false;
   /** Number of bytes after `end` that were read ahead. No read is pending while there are any. */
   #ahead = 0;

@@ -56,8 +56,8 @@ export class HostRules<Target> {
   }
 
   /**
-   * Returns the rules that apply to a normalized path, or undefined if no rule matches. Throws like
-   * {@linkcode lenientReadings}.
+   * Returns the routing rules that apply to a normalized request path, or undefined if no rule matches.
+   * Throws the errors of {@linkcode lenientReadings}.
    */
   match(path: string): RuleMatch<Target> | undefined {
     const index = this.#rules.findIndex(({ rule }) => appliesTo(rule, path));

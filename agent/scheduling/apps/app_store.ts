@@ -665,8 +665,8 @@ export class AppStore
   }
 
   /**
-   * Returns an application's record of host directories as stored, even after the application was removed.
-   * app_directories.ts filters out the obsolete entries.
+   * Returns the stored record of an application's host directories, even if the application was removed. The
+   * result may contain obsolete entries, which app_directories.ts filters out.
    */
   folders(name: string): AppFolders {
     const value = this.#records.get(`${DIRECTORIES}${name}`)?.value ?? new Uint8Array();

@@ -127,8 +127,9 @@ export async function describeVolumes(
     const described = { ...volume, ...await volumes.handover.describe(volume.name, signal) };
     if (path === undefined) return { ...described, sizeBytes: 0n, isMirrored: true };
     const sizeBytes = await volumeSize(path, signal);
-    // Offer compression only for volumes with large sparse holes. Sending the others uncompressed saves CPU
-    // time, and lets the transferred bytes show the progress.
+    // Offer compression only for volumes whose sparse files have large holes. For other volumes, an
+    // uncompressed transfer saves CPU time, and the number of transferred bytes then shows the progress
+    // accurately.
     const offersCompression = canCompress && await hasLargeHoles(path, { sizeBytes, signal });
     return { ...described, sizeBytes: BigInt(sizeBytes), isMirrored: false, offersCompression };
   }));

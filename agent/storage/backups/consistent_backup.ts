@@ -213,9 +213,9 @@ class Capture {
 
   async #pauseUntilFlushed(readDirectories: PauseWork): Promise<void> {
     for (let attempt = 1;; attempt++) {
-      // Agree with the other nodes in the backup on whether the workloads may be paused again if this attempt
-      // fails. The call also waits for all nodes, so their preparations do not count against the time limit
-      // of the pause.
+      // Agree with the other nodes in this backup on whether to pause the workloads a second time if this
+      // attempt fails. The call returns only when all nodes are ready, so that the pause, which has a time
+      // limit, is not spent waiting for them.
       const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
       if (await this.#pause(readDirectories, { mayRetry })) return;
       await this.#prepareSnapshots();

@@ -167,8 +167,8 @@ export class VolumeRepositories {
     }
     const catalog = catalogOn(first.nodeId) ??
       (isNew ? other?.catalog : undefined) ?? create(BackupCatalogSchema, { repository: key.repository });
-    // After a restore, this node may store backups of its own volume. They are surplus, because a failure of this node would
-    // destroy both.
+    // A restore can move a volume to a node that stores backups of it. Count such backups on this node as
+    // surplus, because a failure of this node would destroy both the volume and those backups.
     const own = known.filter((place) => place.nodeId === nodeId).map((place) => place.nodeId);
     return { ...key, volume, files, places, surplus: [...chosen.surplus, ...own], catalog };
   }

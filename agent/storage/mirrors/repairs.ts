@@ -378,8 +378,9 @@ export class Repairs {
     const { eligible, signal } = this.#context;
     const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
-    // Ask the mirrors' nodes whether they could run the volume's workloads. Wait for the answers only before
-    // removing a copy, because they decide which copy is surplus. A slow node must not hold up other repairs.
+    // Ask the mirrors' nodes whether they could run the volume's workloads. Wait for the answers only if a
+    // copy is to be removed, because they decide which copy that is. Other repairs do not wait, so that a
+    // slow node cannot delay them.
     const answers = eligible.ask(group, group.nodeIds);
     if (change === undefined) return;
     if (change.kind === "remove") await answers;
@@ -395,8 +396,9 @@ export class Repairs {
 
   async #apply({ change, group }: Plan): Promise<void> {
     if (change?.kind === "add") {
-      // Any candidate may get a missing mirror. But if a mirror is replaced because its node cannot run the
-      // volume's workloads, consider only nodes that have confirmed that they can run them.
+      // Choose the nodes that may get the new mirror. Normally all candidates may. But if the new mirror
+      // replaces one whose node cannot run the volume's workloads, consider only nodes that have confirmed
+      // that they can run them.
       const candidates = change.candidates.filter(({ id }) =>
         !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );

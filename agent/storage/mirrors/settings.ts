@@ -514,8 +514,8 @@ export class SettingsManager {
   }
 
   /**
-   * Returns why `count` more copies cannot be placed, or undefined if they can. `having` lists the nodes that
-   * already have a copy.
+   * Returns why no nodes can be found for `count` more copies of a volume, or undefined if they can. `having`
+   * lists the nodes that already have a copy.
    */
   async #placementProblem(
     { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },

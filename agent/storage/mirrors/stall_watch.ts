@@ -24,7 +24,7 @@ export class StallWatch implements Disposable {
   readonly #context: Pick<MirrorContext, "manager">;
   readonly #mount: VolumeMount;
   readonly #marked = new Set<Workload>();
-  /** The latest known time at which no write was waiting, in monotonic milliseconds. */
+  /** When the volume was last seen to have no blocked writes, in monotonic milliseconds. */
   #wellMs: number | undefined;
 
   constructor(context: Pick<MirrorContext, "manager">, mount: VolumeMount) {

@@ -128,8 +128,8 @@ export interface MirroredVolumes {
   /** Unmounts a volume that is being removed. The caller must hold the lock for the volume's name. */
   close(name: string): Promise<void>;
   /**
-   * Unmounts a volume for which this node is no longer the primary. Throws `unavailable` while a move may
-   * still bring it back.
+   * Unmounts a volume for which this node is no longer the primary. Throws `unavailable` while an unfinished
+   * move may still return the volume to this node.
    */
   vacate(name: string): Promise<void>;
   readonly images: ImageRestores;

@@ -88,7 +88,7 @@ export class Registers {
   readonly voter: Voter;
   readonly #options: RegistersOptions;
   /**
-   * Each voter's latest response to a renewal of this node's volume leases, by the id of the voter's node.
+   * The latest response of each node that was asked to confirm this node's leases on its volumes, by node id.
    */
   readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
 

@@ -606,9 +606,9 @@ class RegisterMaintenance {
    */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
-    // Include the volumes that are known only from cluster records. If this node's disk was restored from a
-    // snapshot that is older than a volume, the node has received that volume's record, but has no vote on
-    // it.
+    // Recover votes on the volumes in the cluster's records too, not only on those in this node's stored
+    // votes. If this node's disk was rolled back to before a volume's creation, the stored votes do not
+    // mention that volume at all.
     const values = [...votes.list().map(({ chosen }) => chosen), ...records.registers()]
       .filter(({ voters }) => voters.some(({ id }) => id === votes.id));
     for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {

@@ -29,7 +29,10 @@ export async function volumesToRenew(
   return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));
 }
 
-/** Sets volumes aside, and prints their new names. A failure is only a warning, so that `down && up` still brings the services back. */
+/**
+ * Renames anonymous volumes, so that their services get fresh ones at the next start, and prints the new
+ * names. A failure is only a warning, so that `down && up` still brings the services back.
+ */
 export async function renewVolumes(names: readonly string[], { api, io }: Command): Promise<void> {
   for (const name of names) {
     const setAside = () => api.client(VolumeService).setAside({ name, isRenewal: true }, { timeoutMs: 0 });

@@ -71,8 +71,8 @@ export function replacement(
 }
 
 /**
- * Returns whether {@linkcode difference} can turn one table content into the other. This requires that the
- * table is neither created nor removed, and that no chain changes its hook.
+ * Returns whether {@linkcode difference} can update an nft table from `before` to `after` in place. That
+ * requires that the table is neither created nor removed, and that no chain changes its hook.
  */
 export function canChange(before: TableContent, after: TableContent): boolean {
   return (before.chains.size === 0) === (after.chains.size === 0) &&

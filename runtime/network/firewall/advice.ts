@@ -83,8 +83,8 @@ function portsText(block: Block): string {
 }
 
 /**
- * Returns the directions in which a firewall chain must accept traffic on the workloads' interfaces, so that
- * it no longer drops a needed connection. Forwarded connections always need both directions.
+ * Returns in which directions a firewall chain needs an accept rule for the workloads' network interfaces, to
+ * stop dropping a connection that the node needs. Forwarded connections always need both directions.
  */
 function directionsOf({ opening, hook }: Block): ("in" | "out")[] {
   if (!opening.endsWith("-workloads")) return [];

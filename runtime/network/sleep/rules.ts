@@ -20,8 +20,8 @@ const TIMEOUT_MS = 30_000;
 const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
 /**
  * Packet mark that sends a packet for a temporarily unavailable service to the agent's netfilter queue. It
- * can use the same bit as `ASLEEP_MARK`, because this mark is set before address translation, and that one
- * only afterwards. While no agent is running, the packet is not held.
+ * shares its bit with `ASLEEP_MARK`. The two cannot be confused, because this mark is set before address
+ * translation, and `ASLEEP_MARK` only afterwards. While no agent is running, the packet is not held.
  */
 const UNAVAILABLE_MARK = ASLEEP_MARK;
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };

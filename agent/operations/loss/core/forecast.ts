@@ -404,8 +404,8 @@ export class Forecast {
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
       const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined);
-      // No node can take the workloads, and one node's reason must be reported. Prefer the reason of a node
-      // that has a mirror of their volume. That is more useful than the fact that another node lacks the
+      // If no node can take the workloads, only one node's reason is reported. Prefer a node that has a
+      // mirror of their volumes, because the other nodes' reason would usually just be that they lack the
       // data.
       const hasMirror = group[0].volumes.some(({ register }) => isInSyncOn(register, node.id));
       if (blocker !== undefined) refusal = hasMirror ? blocker : refusal ?? blocker;

@@ -55,8 +55,9 @@ export function nodesFor(
 }
 
 /**
- * Returns the variant of a global service for one node. It is bound to that node and has its own volumes, and
- * its bind mounts do not pin other services to the node.
+ * Returns the definition of a global service, which has one replica on each node, as it applies to one node.
+ * The result is placed on that node, its volumes get names that are specific to the node, and its bind mounts
+ * do not tie other services to the node.
  */
 export function onNode(service: Service, { id }: Pick<ReplicaNode, "id">): Service {
   const template = service.template!;

@@ -232,9 +232,9 @@ function shareAddress(application: string, services: [Service, Service]): boolea
 }
 
 /**
- * Returns the definition and replicas that a service keeps after a failed update. The definition is that of
- * the target revision, pinned to the image digest that its replicas run. If each replica has its own data,
- * the update stops where it is: an old replica stays unless its replacement is in `kept`.
+ * Returns the definition and replicas that a service keeps after a failed update that is not fully rolled
+ * back. The service keeps the new revision's definition, pinned to the image digest that its replicas run. If
+ * each replica has its own data, an old replica stays unless its replacement is in `kept`.
  */
 function keptRelease(
   release: ServiceRelease,

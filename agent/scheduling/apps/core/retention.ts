@@ -162,8 +162,9 @@ export function evictionOf(
 }
 
 /**
- * Returns how far each quota's usage exceeds the fraction `share` of its limits. For the number of records,
- * only half that fraction is allowed, because deleted records leave tombstones that also count.
+ * Returns, for each storage quota, by how much its usage exceeds the fraction `share` of its limit, in bytes
+ * and in records. Live records may use only half of that fraction, to leave space for the tombstones of
+ * deleted records.
  */
 export function excessOf(level: (quota: keyof QuotaSpace) => QuotaLevel, share: number): QuotaSpace {
   return quotaSpaceOf((quota) => {

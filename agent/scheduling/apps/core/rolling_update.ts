@@ -16,8 +16,8 @@ import { laneCount, laneOf, type Pace, paceOf } from "./update_pace.ts";
 interface Lane {
   wanted: readonly DesiredReplica[];
   /**
-   * The old replicas that this step (lane) of the rolling update replaces: those that belong to other
-   * revisions and are on live nodes.
+   * The old replicas that this batch of the rolling update replaces. They belong to other revisions, and are
+   * on live nodes.
    */
   obsolete: readonly ListedInstance[];
   /** The obsolete replicas that still receive requests. */

@@ -31,8 +31,8 @@ export function dueParts({ readPart, readAtMs }: ReadProgress, nowMs: number): n
 }
 
 /**
- * Returns the number of the part that contains the data file with this name, as `restic check
- * --read-data-subset` assigns it.
+ * A backup repository is verified in numbered parts. Returns the part to which the data file with this name
+ * belongs, using the same rule as restic's `--read-data-subset`.
  */
 export function partOf(name: string): number {
   return parseInt(name.slice(0, 2), 16) % READ_PARTS + 1;

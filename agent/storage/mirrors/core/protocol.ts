@@ -244,9 +244,10 @@ function* reconcile(
     // Skip a mirror that has missed writes. Overwriting makes it unusable for a while, so that may happen
     // only after it has been removed from the volume's list of in-sync mirrors.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    // Normally the volume is mounted without a mirror whose comparison is slow. After a repeated file system
-    // error, wait for the comparison. Otherwise each such error would keep a large mirror as a separate,
-    // diverged volume, although its data equals the primary's.
+    // Whether the mount must wait until this mirror has been compared with the primary's copy, even if that
+    // is slow. It must if `min_copies` needs the mirror, or after a repeated file system error. Without the
+    // comparison, each such error would set the mirror aside as a diverged volume, although its data equals
+    // the primary's.
     const isNeeded = hasRepeatedError(value) || equal.length + 1 < minCopiesOf(value);
     if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
       equal.push(mirror.id);

@@ -111,7 +111,8 @@ export class NotePrinter {
 }
 
 function digestOf({ text }: Note): string {
-  // Ignore the line and column, and the age of a backup, which can change while the note stays the same.
+  // Hash the note's text without the parts that can change while its meaning stays the same: the line and
+  // column, and the age of a backup.
   return createHash("sha256").update(text.replace(/:\d+:\d+/, "").replace(/(?<=loses at most )\w+/, ""))
     .digest("hex");
 }

@@ -74,8 +74,8 @@ export function networksToBlock(config: ComposeConfig, others: readonly DockerCo
 }
 
 /**
- * Creates a placeholder network with this name, replacing the Compose network if it exists. Idempotent.
- * Throws `CommandError`.
+ * Keeps Docker Compose from using a network's name, by creating a placeholder network with that name. Removes
+ * Compose's own network first if it exists. Idempotent. Throws `CommandError`.
  */
 export async function blockNetwork(
   name: string,

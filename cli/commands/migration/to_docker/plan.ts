@@ -315,8 +315,8 @@ async function confirmBrokenConnections(leaving: ReturningProject): Promise<void
 }
 
 /**
- * Asks for confirmation before replacing files that the user may have edited, or if the ingress would send
- * clients to nodes that no longer serve the project.
+ * Shows the plan of a migration back to Docker. Asks for confirmation if it replaces files that the user may
+ * have edited, or if clients would afterwards be sent to nodes that no longer serve the project.
  */
 async function confirm(plans: readonly Plan[]): Promise<void> {
   const [first] = plans;

@@ -433,8 +433,9 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Emits the `reschedule` effect. `ClusterEffects` (agent/node/cluster_effects.ts) performs it and reports
-   * the result.
+   * Starts the failover of a workload whose node has failed, by emitting the `reschedule` effect.
+   * `ClusterEffects` (agent/node/cluster_effects.ts) places the workload on another node and reports the
+   * result.
    */
   #start(lost: LostWorkload, generation: bigint): void {
     const { state } = this.#best(lost.id)!;
