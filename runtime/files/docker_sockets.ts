@@ -7,14 +7,13 @@ import { directories, ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { readMountTable } from "../volumes/mount_table.ts";
+import { PacedConnections } from "./paced_connections.ts";
 
 /**
  * Maximum number of open connections from one container to its emulated Docker socket. The limit is high
  * because a log viewer opens two connections for each container that it shows.
  */
 export const MAX_SOCKET_CONNECTIONS = 512;
-/** Maximum size of the responses that one container has not read yet, in bytes. Further requests are dropped. */
-const MAX_UNREAD_BYTES = 32 << 20;
 /** Maximum number of unanswered requests on one connection. With more, the connection is closed. */
 const MAX_PIPELINED = 4;
 /** Maximum size of a request's URL and headers, in bytes. */
@@ -128,21 +127,28 @@ export class DockerSockets implements AsyncDisposable {
   async #listen(id: string, path: string): Promise<void> {
     const listener = this.#handler.promise.then((handler) => handler(id));
     /** Number of unanswered requests on each connection. */
-    const open = new Map<Socket, number>();
+    const open = new WeakMap<Socket, number>();
     const server = http.createServer({
       maxHeaderSize: MAX_HEADER_BYTES,
       headersTimeout: REQUEST_TIMEOUT_MS,
       requestTimeout: REQUEST_TIMEOUT_MS,
     }, async (request, response) => {
       const { socket } = request;
-      const count = (change: number) => open.has(socket) && open.set(socket, open.get(socket)! + change);
+      if (socket.destroyed) return;
+      const count = (change: number) => open.set(socket, (open.get(socket) ?? 0) + change);
       count(1);
       response.once("close", () => count(-1));
-      const unreadBytes = open.keys().reduce((sum, { writableLength }) => sum + writableLength, 0);
-      if (open.get(socket)! > MAX_PIPELINED || unreadBytes > MAX_UNREAD_BYTES) socket.destroy();
-      else (await listener)(request, response);
+      if (open.get(socket)! > MAX_PIPELINED) return socket.destroy();
+      // A pipelined request waits for its turn, because its response would otherwise be held in memory.
+      if (response.socket === null) await new Promise((resolve) => response.once("socket", resolve));
+      const handle = await listener;
+      if (!socket.destroyed) handle(request, response);
     });
-    server.on("connection", (socket: Socket) => open.set(socket.once("close", () => open.delete(socket)), 0));
+    // Put the rate limit between each connection and the server's own listener, which parses HTTP.
+    const connections = new PacedConnections();
+    const [parse] = server.listeners("connection");
+    server.removeAllListeners("connection");
+    server.on("connection", (socket: Socket) => parse.call(server, connections.wrap(socket) as Socket));
     server.maxConnections = MAX_SOCKET_CONNECTIONS;
     // Never time out idle connections. Docker's clients keep them open, and some do not retry a request if
     // the connection was closed.

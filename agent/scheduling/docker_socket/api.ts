@@ -155,7 +155,9 @@ function logs(c: Context, options: DockerApiOptions & { container: Container }):
     isWanted: () =>
       options.isGranted() && (!follow || watch.current().get(container.id)?.state === "running"),
     async *read(signal) {
-      if (isSet(c, "stdout")) yield* logFrames(options.readLogs(container, { ...query, signal }), format);
+      if (!isSet(c, "stdout")) return;
+      const events = options.readLogs(container, { ...query, signal });
+      yield* logFrames(events, { ...format, name: container.logName });
     },
   });
 }

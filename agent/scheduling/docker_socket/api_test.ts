@@ -109,6 +109,22 @@ Deno.test("a service that must not be listed has no entry, logs or statistics", 
   }
 });
 
+Deno.test("logs leave out the lines of a service that is named like a replica", async () => {
+  const { watch } = new Shop();
+  const api = dockerApi(fake<DockerApiOptions>({
+    watch,
+    node: { id: "1", name: "n1", version: "1", memoryBytes: 1 },
+    isGranted: () => true,
+    async *readLogs() {
+      for (const name of ["shop/web.1.1", "shop/web.1"]) {
+        yield { case: "lines" as const, value: { name, data: new TextEncoder().encode(name) } };
+      }
+    },
+  }));
+  const response = await api.request("/containers/shop-web-1/logs?stdout=1");
+  assert.equal((await response.text()).slice(8), "shop/web.1");
+});
+
 Deno.test("inspect has private labels and Docker's names, but no variables", async () => {
   const text = await (await new Shop().api.request("/v1.24/containers/shop-web-1/json")).text();
   assert.doesNotMatch(text, /hunter2|hypercore\.docker/);

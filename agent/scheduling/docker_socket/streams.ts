@@ -11,6 +11,11 @@ import { type Sample, statsOf, timeOf } from "./views.ts";
 
 /** Time between two measurements of a container, in milliseconds. Docker has the same interval. */
 const STATS_INTERVAL_MS = 1_000;
+/**
+ * Number of headers, timestamps and lines after which a chunk is sent. A log can have tens of thousands of empty
+ * lines in one event, and converting them at once would block the agent.
+ */
+const MAX_PARTS = 512;
 const NEWLINE = 10;
 /** First byte of a frame's header that marks standard output. */
 const STDOUT = 1;
@@ -25,10 +30,11 @@ const STDOUT = 1;
  */
 export async function* logFrames(
   events: AsyncIterable<LogEvent>,
-  { hasTerminal, hasTimestamps }: { hasTerminal: boolean; hasTimestamps: boolean },
+  { name, hasTerminal, hasTimestamps }: { name: string; hasTerminal: boolean; hasTimestamps: boolean },
 ): AsyncGenerator<Uint8Array> {
   for await (const event of events) {
-    if (event.case !== "lines") continue;
+    // The name `shop/web.1` also selects the replicas of a service named "web.1", which may be unlisted.
+    if (event.case !== "lines" || event.value.name !== name) continue;
     const { data = new Uint8Array(), writtenMs } = event.value;
     const prefix = Buffer.from(hasTimestamps ? `${timeOf(writtenMs)} ` : "");
     for (let start = 0; start < data.length;) {
@@ -37,6 +43,7 @@ export async function* logFrames(
       header.writeUInt32BE(prefix.length + line.length, 4);
       yield Buffer.concat(hasTerminal ? [prefix, line] : [header, prefix, line]);
       start += line.length;
+      if (parts.length >= MAX_PARTS || start === data.length) yield Buffer.concat(parts.splice(0));
     }
   }
 }

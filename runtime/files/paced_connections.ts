@@ -1,0 +1,79 @@
+import { Buffer } from "node:buffer";
+import type { Socket } from "node:net";
+import { Duplex } from "node:stream";
+import { sleep } from "../lib/async.ts";
+
+/** Maximum number of bytes that are passed to the server at once. It limits the work between two pauses. */
+const SLICE_BYTES = 512;
+/** Time that a client is charged for a connection, and for each slice that it sends, in milliseconds. */
+const INPUT_COST_MS = 2;
+/** A client is charged one millisecond for each write to it, and one more for this many bytes. */
+const OUTPUT_BYTES_PER_MS = 4096;
+/** Time that an idle client can save up, in milliseconds. Ordinary use therefore causes no pause. */
+const BURST_MS = 1_000;
+/** Maximum size of the output that a client has not read yet, in bytes. A further write closes its connection. */
+export const MAX_UNREAD_BYTES = 32 << 20;
+
+/**
+ * Limits the rate of all connections of one untrusted client. An HTTP server parses whatever arrives before a
+ * request handler can object, so a handler alone cannot limit floods of pipelined requests, bodies or
+ * malformed requests. A client that exceeds the rate is slowed down, and loses no request.
+ */
+export class PacedConnections {
+  /** The time until which the client has been charged, on the clock of `performance.now`. */
+  #chargedUntilMs = -Infinity;
+  #unreadBytes = 0;
+
+  /** Returns the stream that the server uses instead of `socket`. Closing one of them closes the other. */
+  wrap(socket: Socket): Duplex {
+    const closed = new AbortController();
+    const charge = (ms: number) => this.#charge(ms, closed.signal);
+    const slices = slicesOf(socket, () => charge(INPUT_COST_MS));
+    const paced = new Duplex({
+      read() {
+        slices.next().then(({ value }) => paced.push(value ?? null)).catch(() => paced.destroy());
+      },
+      writev: (chunks, done) => {
+        const data = Buffer.concat(chunks.map(({ chunk }) => chunk));
+        this.#write(socket, data).then(() => charge(1 + data.length / OUTPUT_BYTES_PER_MS))
+          .then(() => done(), done);
+      },
+      final: () => socket.end(() => paced.destroy()),
+      destroy(error, done) {
+        closed.abort();
+        socket.destroy();
+        done(error);
+      },
+    });
+    socket.on("error", () => paced.destroy()).once("close", () => paced.destroy());
+    return paced;
+  }
+
+  async #write(socket: Socket, data: Uint8Array): Promise<void> {
+    if (this.#unreadBytes > MAX_UNREAD_BYTES) throw new Error("the client does not read its responses");
+    const written = Promise.withResolvers<void>();
+    const finish = () => written.resolve();
+    this.#unreadBytes += data.length;
+    socket.once("close", finish).write(data, finish);
+    await written.promise;
+    socket.off("close", finish);
+    this.#unreadBytes -= data.length;
+  }
+
+  async #charge(ms: number, signal: AbortSignal): Promise<void> {
+    const nowMs = performance.now();
+    this.#chargedUntilMs = Math.max(this.#chargedUntilMs, nowMs - BURST_MS) + ms;
+    if (this.#chargedUntilMs > nowMs) await sleep(this.#chargedUntilMs - nowMs, signal);
+  }
+}
+
+/** Yields a socket's input in slices. Calls `pause` before the first read, and before each slice. */
+async function* slicesOf(socket: Socket, pause: () => Promise<void>): AsyncGenerator<Uint8Array, undefined> {
+  await pause();
+  for await (const chunk of socket.iterator({ destroyOnReturn: false })) {
+    for (let start = 0; start < chunk.length; start += SLICE_BYTES) {
+      await pause();
+      yield chunk.subarray(start, start + SLICE_BYTES);
+    }
+  }
+}
