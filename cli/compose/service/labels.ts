@@ -6,9 +6,15 @@ import type { ServiceDraft } from "./service_draft.ts";
 const PROXY_CREDENTIALS =
   /^(traefik|caddy)[._].*(basic_?auth|digestauth|auth\.(basic|digest)|custom(request|response)headers|header_up|request_header|\.plugin\.|[._]dns\b)/i;
 /** Matches labels whose last part names a credential, such as `homepage.widget.password`. */
-const NAMED_CREDENTIALS = /[._-][a-z]*(passw(or)?d|secret|token|key|credentials?)$/i;
-/** Matches values with a URL that has a password, an Authorization header, or a password hash. */
-const CREDENTIAL_VALUES = /:\/\/[^/\s]*:[^/\s]*@|\b(Bearer|Basic) \S|\$(2[aby]|apr1)\$/;
+const NAMED_CREDENTIALS = /(pass(w(or)?d|phrase)?|secret|token|credentials?|webhook|[._-][a-z]*key)$/i;
+/** Patterns for label values that contain credentials. */
+const CREDENTIAL_VALUES = [
+  /:\/\/[^/\s]+@/, // a URL with a password or token before the host
+  /[?&][\w-]*(passw(or)?d|secret|token|key)=/i, // a URL with a credential in its query
+  /\b(Bearer|Basic) \S/, // an Authorization header
+  /\$(2[aby]|apr1|argon2\w*|[156y])\$|\{SHA\}/, // a password hash
+  /\b(Headers?|Query)(Regexp)?\(/, // a Traefik rule, which can admit requests by a secret value
+];
 
 /**
  * Reads a service's `labels`. Labels without credentials go into the spawn request template, which every
@@ -19,7 +25,7 @@ export function readLabels(value: Value, { project, service, template }: Service
   for (const [name, entry] of entriesOf(value)) {
     const text = labelText(entry);
     const isSecret = PROXY_CREDENTIALS.test(name) || NAMED_CREDENTIALS.test(name) ||
-      CREDENTIAL_VALUES.test(text);
+      CREDENTIAL_VALUES.some((pattern) => pattern.test(text));
     if (!isSecret && areValid({ ...template.labels, [name]: text })) template.labels[name] = text;
     else {
       service.privateLabels[name] = text;
