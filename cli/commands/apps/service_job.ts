@@ -27,7 +27,7 @@ import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
-import { knownDirectories } from "./mounts/known_directories.ts";
+import { dropUnsupportedLabels, knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
@@ -73,6 +73,7 @@ export async function startServiceJob(
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
+  dropUnsupportedLabels(read, known);
   const command = { project: read, known, services: [name], options, action, api, io };
   await mountExternalShares({
     ...command,
@@ -95,7 +96,7 @@ export async function startServiceJob(
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   allowed.defer(await giveGrants(mounts.grants, mounting));
-  const code = await provide(read, { name, dependencies, action, options, api, io });
+  const code = await provide(read, { name, dependencies, known, action, options, api, io });
   // Keep the new entries in the node's mount allowlist even if the job fails, because the services that it
   // depends on may use the same paths.
   allowed.move();
@@ -203,9 +204,10 @@ async function askForJob(
  */
 async function provide(
   project: ComposeApplication,
-  { name, dependencies, action, options, api, io }: {
+  { name, dependencies, known, action, options, api, io }: {
     name: string;
     dependencies: string[];
+    known: Mounting["known"];
     action: string;
     options: DeployOptions;
     api: Api;
@@ -224,11 +226,13 @@ async function provide(
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);
   if (code !== exitCode.ok || services.length === 0) return code;
+  // An agent of 0.4.0 would reject this field from a scoped token.
+  const areDependencies = known.featureLevel > 0;
   return await followRollout({
     api,
     application,
     action,
-    call: (call) => api.client(AppService).start({ application, services, areDependencies: true }, call),
+    call: (call) => api.client(AppService).start({ application, services, areDependencies }, call),
   }, io);
 }
 

@@ -4,6 +4,7 @@ import {
   type GetFoldersResponse,
   GetFoldersResponseSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { FEATURE_LEVEL } from "../../../cluster/state/core/tags.ts";
 import { withHome } from "../../../spec/home/project_home.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import { withPresentImages } from "../home_node/updated_images.ts";
@@ -39,6 +40,7 @@ export class HostDirectories {
         node: nodeName,
         nodeId,
         isDeployed,
+        featureLevel: FEATURE_LEVEL,
         folders: { ...directories, updatedImages: withPresentImages(directories.updatedImages, present) },
         hasHome: this.#options.volumeRecords.homes.assigned(name) !== undefined,
         homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),

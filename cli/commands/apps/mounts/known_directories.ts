@@ -19,6 +19,15 @@ export function knownDirectories(
 }
 
 /**
+ * Removes the private labels from a project if the agent runs release 0.4.0, which would reject them from a
+ * scoped token. No proxy can miss them, because the Docker socket does not list what 0.4.0 has deployed.
+ */
+export function dropUnsupportedLabels({ application }: ComposeApplication, known: GetFoldersResponse): void {
+  if (known.featureLevel > 0) return;
+  for (const service of application.services) service.privateLabels = {};
+}
+
+/**
  * Reads a project. If an interrupted command left directories half converted to managed directories, lets the
  * agent finish the conversion, and reads the project again.
  */
