@@ -1,4 +1,5 @@
 import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DOCKER_SOCKET, entryFor } from "../../runtime/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { ownerByName } from "../../runtime/volumes/names.ts";
@@ -77,12 +78,22 @@ class TokenScope implements Scope {
     if (!this.covers(name)) throw denied(action, name, `the name ${this.#rule}`);
   }
 
+  requireDefinable(application: string): void {
+    this.requireName("use application", application);
+    this.#requireNoSocket(application, { action: "define the services of", name: application });
+  }
+
   owns(name: string): boolean {
     return this.covers(ownerOf(name)) && !this.#isNeighbors(name);
   }
 
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
-    if (this.owns(name)) return;
+    if (this.owns(name)) {
+      for (const application of [ownerOf(name), ...this.#namesakeUsers(name)]) {
+        this.#requireNoSocket(application, { action: RESOURCE_ACTIONS[kind], name });
+      }
+      return;
+    }
     const rule = this.covers(ownerOf(name))
       ? `a ${kind} of an application outside the scope cannot be used; choose another name`
       : `a ${kind} ${this.#rule}, in the part before any "_" or "."`;
@@ -143,13 +154,31 @@ class TokenScope implements Scope {
    * does not. Such names arise when a Docker project named `shop_billing` is migrated.
    */
   #isNeighbors(name: string): boolean {
+    const users = this.#namesakeUsers(name);
+    return users.length > 0 && !users.some((each) => this.covers(each));
+  }
+
+  /** Returns the applications that use a resource, and whose names match the start of the resource's name. */
+  #namesakeUsers(name: string): string[] {
     const { apps } = this.#view;
     const words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
-    const users = words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
+    return words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
       apps.names.has(application) && application.startsWith(ownerOf(name)) &&
       apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
     );
-    return users.length > 0 && !users.some((each) => this.covers(each));
+  }
+
+  /**
+   * Throws `denied` if an application has the grant of Docker's socket. A workload in that application's
+   * networks could use a socket proxy, and a workload with its volumes could reconfigure a reverse proxy.
+   */
+  #requireNoSocket(application: string, { action, name }: { action: string; name: string }): void {
+    if (!this.#view.apps.folders(application).grants.includes(DOCKER_SOCKET)) return;
+    const rule =
+      `no workload can be added to "${application}", or to its networks and volumes, because root has ` +
+      "granted it Docker's socket; use a token without a scope, or move the service with the socket to its own " +
+      `project and run "hypercore node disallow ${entryFor(application, DOCKER_SOCKET)}"`;
+    throw denied(action, name, rule);
   }
 
   get #rule(): string {

@@ -39,11 +39,19 @@ export interface Scope {
    */
   requireName(action: string, name: string): void;
   /**
+   * Throws `denied` unless the token may define the services of an application. The application must be in
+   * the scope, and must not have the grant of Docker's socket.
+   */
+  requireDefinable(application: string): void;
+  /**
    * Returns whether a volume, network or secret is in the scope. The name of an application's resource starts
    * with the application's name, followed by `_` or `.`.
    */
   owns(name: string): boolean;
-  /** Throws `denied` unless the name of a volume, network or secret is in the scope. */
+  /**
+   * Throws `denied` unless the name of a volume, network or secret is in the scope, and belongs to no
+   * application that has the grant of Docker's socket.
+   */
   requireResource(kind: "volume" | "network" | "secret", name: string): void;
   /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
   requireImage(text: string): void;

@@ -7,7 +7,11 @@ import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  AppFoldersSchema,
+  DeployRequestSchema,
+  UpdateImageRequestSchema,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ListVolumesRequestSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -130,7 +134,7 @@ function scopeOf(name: string): Scope {
   };
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
     find,
-    apps: fake({ names: new Set<string>(), releases: () => [] }),
+    apps: fake({ names: new Set<string>(), releases: () => [], folders: () => create(AppFoldersSchema) }),
   })!;
 }
 

@@ -471,7 +471,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(ApplicationSchema, {
         merge: "nested",
-        name: ({ name }, scope) => scope.requireName("use application", name),
+        name: ({ name }, scope) => scope.requireDefinable(name),
         ...all("nested", "services contents sources project"),
         ...all("refused", "folders home trustsTokens"),
         wantsCopies: "free",
@@ -497,7 +497,11 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(GetFoldersRequestSchema, { application: ownApplication }),
       rules(GetTranslatedRoutesRequestSchema, { application: ownApplication }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
-      rules(RollbackRequestSchema, { application: ownApplication, revision: "free", choices: "nested" }),
+      rules(RollbackRequestSchema, {
+        application: ({ application }, scope) => scope.requireDefinable(application),
+        revision: "free",
+        choices: "nested",
+      }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, {
         application: ownApplication,

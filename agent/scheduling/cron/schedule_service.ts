@@ -12,6 +12,7 @@ import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { requireClusterGrants } from "../../spec/grants.ts";
 import { withListing } from "../../spec/labels.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
@@ -53,6 +54,7 @@ async function createSchedule(
   });
   checkRequest(request);
   checkClientDigest(request);
+  requireClusterGrants(request);
   const schedule = { id: newId(), times, createdAtMs, createdBy: clientName(context) ?? "", request };
   const spec = parseSpawn(runRequest(schedule, nextMs), {
     nodeName: request.node,

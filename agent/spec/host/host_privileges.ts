@@ -85,20 +85,20 @@ export function checkHostRole(request: VmSpawnRequest, client: Principal | undef
   );
 }
 
-/** Reports whether a request has host privileges, but names its image only by a tag. */
+/** Reports whether a request has host privileges or Docker's socket, but names its image only by a tag. */
 export function lacksPinnedImage(request: VmSpawnRequest): boolean {
-  return request.imageDigest === "" && !request.imageRef.includes("@") && hostPrivileges(request).length > 0;
+  return request.imageDigest === "" && !request.imageRef.includes("@") && needsAdmin(request);
 }
 
 /**
- * Throws `precondition` if a stored request has host privileges but no image digest. The privileges would
- * otherwise go to whichever image currently has that name.
+ * Throws `precondition` if a stored request has host privileges or Docker's socket, but no image digest. That
+ * access would otherwise go to whichever image currently has that name.
  */
 export function checkPinnedImage(request: VmSpawnRequest): void {
   if (!lacksPinnedImage(request)) return;
   throw new RuntimeError(
     "precondition",
-    `Cannot run image "${request.imageRef}" with host privileges: no digest is stored for it, and the name may mean ` +
-      "another image by now; an administrator must deploy or spawn it again",
+    `Cannot run image "${request.imageRef}" with host privileges or Docker's socket: no digest is stored for it, ` +
+      "and the name may mean another image by now; an administrator must deploy or spawn it again",
   );
 }

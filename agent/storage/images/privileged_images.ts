@@ -12,9 +12,9 @@ export interface ImageNames {
 }
 
 /**
- * Pins the image of a request with host privileges to the digest that its name currently resolves to. The
- * digest comes from an image that was loaded from an archive, from this node's image store, or from the
- * registry. Returns other requests unchanged. Throws `RuntimeError` if the name cannot be resolved.
+ * Pins the image of a request with host privileges or Docker's socket to the digest that its name currently
+ * resolves to. The digest comes from an image that was loaded from an archive, from this node's image store,
+ * or from the registry. Returns other requests unchanged. Throws `RuntimeError` if the name cannot be resolved.
  *
  * Call this only during the API call that chooses the image, because a client with the role `operate` can
  * point the name to another image at any later time.
@@ -34,7 +34,9 @@ export async function pinIfPrivileged(
     if (signal?.aborted || !(cause instanceof RuntimeError)) throw cause;
     throw new RuntimeError(
       cause.code,
-      `Cannot find the digest of image "${imageRef}", which host privileges need: ${reasonOf(cause)}; ` +
+      `Cannot find the digest of image "${imageRef}", which host privileges and Docker's socket need: ${
+        reasonOf(cause)
+      }; ` +
         "load the image, or give it as NAME@DIGEST",
       { cause },
     );

@@ -1,8 +1,10 @@
+import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import {
   type AppRevision,
   AppRevisionSchema,
   type Content,
+  type Service,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
 import { checkHostRole, checkPinnedImage } from "../../../spec/host/host_privileges.ts";
@@ -107,8 +109,10 @@ export function nextRevision(
         `this would start ${service}, which is not active in these files; first run "hypercore rm ${service}"`;
       throw refusal(`deploy "${name}"`, "precondition", reason);
     }
-    if (isStarted || changesTemplate(release, earlier)) {
-      checkHostRole(template, client);
+    const isChanged = isStarted || changesTemplate(release, earlier);
+    // Private labels are not in the template, but can have the password of a proxy's dashboard.
+    if (isChanged || changesPrivateLabels(release.service!, baseOf(current))) checkHostRole(template, client);
+    if (isChanged) {
       checkExternalShares(release.service!, { store, application: name, action: next.author.action });
       checkEntry(template, { store, application: name, client });
       // Check the application's grants (permissions given by root) only for a client's change. When the
@@ -157,4 +161,9 @@ export function nextRevision(
     contents: contents.concat(project ?? []),
     isNew: true,
   };
+}
+
+function changesPrivateLabels({ name, privateLabels }: Service, base: AppRevision | undefined): boolean {
+  const before = base?.services.find(({ service }) => service!.name === name)?.service;
+  return before !== undefined && !isDeepStrictEqual({ ...before.privateLabels }, { ...privateLabels });
 }
