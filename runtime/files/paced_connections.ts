@@ -9,6 +9,8 @@ const SLICE_BYTES = 512;
 const INPUT_COST_MS = 2;
 /** A client is charged one millisecond for each write to it, and one more for this many bytes. */
 const OUTPUT_BYTES_PER_MS = 4096;
+/** Additional charge for each piece of a write, in milliseconds. A log line in an HTTP chunk has four pieces. */
+const PIECE_COST_MS = 0.025;
 /** Time that an idle client can save up, in milliseconds. Ordinary use therefore causes no pause. */
 const BURST_MS = 1_000;
 /** Maximum size of the output that a client has not read yet, in bytes. A further write closes its connection. */
@@ -35,8 +37,8 @@ export class PacedConnections {
       },
       writev: (chunks, done) => {
         const data = Buffer.concat(chunks.map(({ chunk }) => chunk));
-        this.#write(socket, data).then(() => charge(1 + data.length / OUTPUT_BYTES_PER_MS))
-          .then(() => done(), done);
+        const costMs = 1 + data.length / OUTPUT_BYTES_PER_MS + chunks.length * PIECE_COST_MS;
+        this.#write(socket, data).then(() => charge(costMs)).then(() => done(), done);
       },
       final: () => socket.end(() => paced.destroy()),
       destroy(error, done) {

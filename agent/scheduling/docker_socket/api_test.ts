@@ -199,8 +199,13 @@ Deno.test("the filter since lists newer containers, and all if the given contain
 });
 
 Deno.test("each log line is a chunk of its own, also if several were written at once", async () => {
-  const events = ReadableStream.from([{ case: "lines" as const, value: { data: Buffer.from("a\nbc\n") } }]);
-  const chunks = await Array.fromAsync(logFrames(events, { hasTerminal: false, hasTimestamps: false }));
+  const events = ReadableStream.from([{
+    case: "lines" as const,
+    value: { name: "a", data: Buffer.from("a\nbc\n") },
+  }]);
+  const chunks = await Array.fromAsync(
+    logFrames(events, { name: "a", hasTerminal: false, hasTimestamps: false }),
+  );
   assert.deepEqual(chunks.map(String), ["\x01\0\0\0\0\0\0\x02a\n", "\x01\0\0\0\0\0\0\x03bc\n"]);
 });
 

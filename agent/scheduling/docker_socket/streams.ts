@@ -11,11 +11,6 @@ import { type Sample, statsOf, timeOf } from "./views.ts";
 
 /** Time between two measurements of a container, in milliseconds. Docker has the same interval. */
 const STATS_INTERVAL_MS = 1_000;
-/**
- * Number of headers, timestamps and lines after which a chunk is sent. A log can have tens of thousands of empty
- * lines in one event, and converting them at once would block the agent.
- */
-const MAX_PARTS = 512;
 const NEWLINE = 10;
 /** First byte of a frame's header that marks standard output. */
 const STDOUT = 1;
@@ -43,7 +38,6 @@ export async function* logFrames(
       header.writeUInt32BE(prefix.length + line.length, 4);
       yield Buffer.concat(hasTerminal ? [prefix, line] : [header, prefix, line]);
       start += line.length;
-      if (parts.length >= MAX_PARTS || start === data.length) yield Buffer.concat(parts.splice(0));
     }
   }
 }
