@@ -99,7 +99,10 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   await using _ports = await reservePorts(context, await checkAdmission(context, request));
 }
 
-/** Like {@linkcode dryRun}, but does not try the host ports, and ignores the workloads with the ids in `replacedIds`. Returns the spec. */
+/**
+ * Checks whether this node would admit a workload, and returns its parsed spec. Unlike {@linkcode dryRun}, it
+ * does not test whether the host ports are free, and it ignores the workloads with the ids in `replacedIds`.
+ */
 export async function checkAdmission(
   context: WorkloadContext,
   request: VmSpawnRequest,

@@ -155,7 +155,8 @@ export class Supervisor {
     }
     workload.isBooting = true;
     workload.enter("backing-off", INTERRUPTED);
-    // Defer the start with a timer, so that all other workloads are known by then.
+    // Start the workload from a timer rather than now, so that the agent has loaded all other workloads by
+    // then, including this one's dependencies.
     workload.setTimer(this.#context.options.setTimer(() => this.#startInOrder(workload), 0));
   }
 

@@ -51,7 +51,10 @@ export interface ExecRelay {
    * the pid of the relay process.
    */
   untilRunning(execId: string, options: { pid: number; signal?: AbortSignal }): Promise<void>;
-  /** Undoes {@linkcode prepare}. Must also be called if `prepare` has failed. */
+  /**
+   * Releases what {@linkcode prepare} has set up for the exec process. Must also be called if `prepare` has
+   * failed.
+   */
   release(execId: string): Promise<void>;
 }
 

@@ -193,9 +193,10 @@ export class ManagedMounts {
   }
 
   /**
-   * Opens the root-owned directory that keeps the directories which managed directories have replaced. It is
-   * on the same file system as `parent`, so that entries can be renamed into it. It is as far from `parent`
-   * as possible, so that Git, builds and backups of the project do not find it.
+   * Opens the root-owned directory in which a host directory's old files are kept after it has been converted
+   * to a managed directory. It is on the same file system as `parent`, so that the files can be moved there
+   * by a rename. It is as far from `parent` as possible, so that Git, builds and backups of the project do
+   * not find it.
    */
   async openOldDirectories(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path);

@@ -195,8 +195,9 @@ export async function readLeases(dir: string): Promise<Lease[]> {
 }
 
 /**
- * Removes leases whose content was lost in a power failure, which host-local would keep forever. Keeps the addresses for which
- * records still exist.
+ * Removes the IP address leases whose files were left empty by a power failure. The CNI plugin host-local
+ * would keep those addresses reserved forever. Keeps the addresses that a container's network record still
+ * uses.
  */
 export async function removeEmptyLeases(dir: string, records: NetworkRecords): Promise<void> {
   const find = async () => (await readLeases(dir)).filter(({ id }) => /^\0*$/.test(id));

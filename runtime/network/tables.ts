@@ -55,8 +55,8 @@ export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT
 /** nft condition that matches the packets of connections between two workloads. */
 export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;
 /**
- * nft statement that marks a connection as going to a real host, although its address is in the network of
- * the virtual addresses.
+ * nft statement that marks a connection as going to a real machine. The mark is for machines whose address
+ * happens to lie in the range that the cluster uses for virtual service addresses.
  */
 export const NOTE_REAL_HOST = `ct mark set ct mark | ${REAL_HOST_BIT}`;
 /**

@@ -3,7 +3,7 @@ import { constants } from "node:fs";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { mountsAt } from "./mount_table.ts";
 
-/** FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID and FAN_REPORT_DFID_NAME. */
+/** Flags for fanotify_init(2): FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID and FAN_REPORT_DFID_NAME. */
 const INIT_FLAGS = 0xe03;
 const [FAN_MARK_ADD_FILESYSTEM, FAN_ONDIR, FAN_Q_OVERFLOW] = [0x101, 0x4000_0000, 0x4000];
 /** FAN_MODIFY and FAN_ATTRIB; FAN_CLOSE_WRITE; FAN_MOVE, FAN_CREATE and FAN_DELETE. */

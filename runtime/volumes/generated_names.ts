@@ -80,7 +80,10 @@ export function isSlotVolumeOf(service: OfService, name: string): boolean {
   return OF_SLOT.exec(name)?.[1] === serviceStem(service);
 }
 
-/** Reports whether a name is a {@linkcode serviceVolumeName} or a {@linkcode slotVolumeName} of this service. */
+/**
+ * Reports whether a volume name was generated for this service or for one of its replicas, by {@linkcode
+ * serviceVolumeName} or {@linkcode slotVolumeName}.
+ */
 export function isOfService(service: OfService, name: string): boolean {
   return name.startsWith(`${serviceStem(service)}..`);
 }

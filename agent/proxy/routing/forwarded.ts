@@ -86,8 +86,9 @@ export function forwardedOrigin(
 }
 
 /**
- * Like {@linkcode forwardedOrigin}, for a request on a client connection. While the list of trusted proxies
- * is unknown, only a reported scheme of HTTPS is believed, and all other forwarded values are ignored.
+ * Returns the client address, scheme and host of a request, taking the forwarding headers of trusted proxies
+ * into account; see {@linkcode forwardedOrigin}. While the list of trusted proxies is unknown, a forwarded
+ * scheme of HTTPS is accepted, and all other forwarded values are ignored.
  */
 export function reportedOrigin(
   fields: ReadonlyMap<string, string>,

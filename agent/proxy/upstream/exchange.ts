@@ -95,7 +95,7 @@ export class Exchange {
   #delivery: Delivery = "unsent";
   /** Number of connections on which the request has been attempted. */
   #attempts = 0;
-  /** Absent until the first failover. */
+  /** State for retrying the request on other replicas. Absent until the first such retry. */
   #failover?: Failover;
   /** Load of the replica that serves the request; absent if the request is not for a service, and after the end of the exchange. */
   #load?: Load;

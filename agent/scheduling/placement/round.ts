@@ -84,9 +84,9 @@ export class Round {
   readonly #shared: SharedOffers;
   readonly #counts: KnownCounts | undefined;
   /**
-   * How many more times to request an offer from a node that has not responded, if it has fewer workloads
-   * than the nodes that have responded. Retrying keeps the cluster balanced. Replicas and workloads with data
-   * get the most retries, unless they are moving or failing over.
+   * How many times to ask an unresponsive node again whether it can run the workload. This applies only if
+   * the node has fewer workloads than the nodes that have responded, so that the cluster stays balanced.
+   * Replicas and workloads with data get the most retries, unless they are moving or failing over.
    */
   readonly #timesForBalance: number;
   readonly #context: RoundContext;

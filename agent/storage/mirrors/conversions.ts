@@ -69,8 +69,9 @@ export class Conversions {
   }
 
   /**
-   * Converts or resizes the volume if necessary, like {@linkcode convert}. If an earlier resize has failed,
-   * throws its error instead of restarting the workloads for another attempt.
+   * Converts the volume between a plain directory and a disk image, or resizes it, if its settings require
+   * that. This restarts its workloads. If an earlier resize has failed, throws that error instead of
+   * restarting the workloads for another attempt.
    */
   async convertIfDue(): Promise<void> {
     if (!await this.isDue()) return;

@@ -137,9 +137,8 @@ export class EligibleNodes {
   }
 
   /**
-   * Returns a candidate node for a mirror, updated with the node's latest answer to whether it could run the
-   * group's workloads. If that answer is outdated and the node has no mirror yet, the node counts as eligible
-   * again.
+   * Updates a candidate node for a mirror with its latest answer to whether it could run the workloads that
+   * use the volumes. An outdated refusal is ignored if the node has no mirror of these volumes yet.
    */
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
     const { id } = candidate;

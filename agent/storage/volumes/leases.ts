@@ -133,9 +133,9 @@ export class Leases implements AsyncDisposable {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
-    // The watchdog needs a deadline for each leased volume. The lease has no end time yet if only heartbeat
-    // writes to the mirrors have renewed it, and no majority of the voters. In that case use a time in the
-    // past, which the heartbeats then extend.
+    // The watchdog, which kills workloads whose lease has expired, needs a deadline for each leased volume.
+    // Only a renewal by a majority of the voters sets one. If there has been none, use a time in the past,
+    // and rely on the heartbeat writes to the mirrors to extend it.
     if (lease.isLeased && !lease.isAdopted) lease.endMs ??= 0;
     await this.#setFence();
   }

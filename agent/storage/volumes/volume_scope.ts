@@ -9,7 +9,9 @@
 import * as volume from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { all, denied, exampleName, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
 
-/** Rules for the requests of `VolumeService`. */
+/**
+ * Rules for which fields of `VolumeService` requests a token that is restricted to some applications may set.
+ */
 export const VOLUME_FIELDS: FieldRules = [
   rules(volume.ListVolumesRequestSchema, {
     name: "free",

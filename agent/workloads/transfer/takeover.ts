@@ -88,8 +88,8 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
           "backing-off",
           `waits for node "${record.takenFrom}" to confirm the move`,
         );
-        // Keep the grace period short, because the former node may restart the workload before this instance
-        // has stopped.
+        // Stop the instance on this node with only a short grace period. The node that the workload is moving
+        // from may restart its own instance, and the two must not run at the same time.
         const graceMs = Math.min(workload.spec.stopGraceMs, UNDECIDED_GRACE_MS);
         await engine.end(id, { graceMs, signal: context.closing.signal });
       }),

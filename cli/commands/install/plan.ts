@@ -57,7 +57,8 @@ export function planInstall(
     return present === undefined || (present !== text && !isSettings);
   });
   const steps: Step[] = changed.map(({ path, text, isSettings = false }) => {
-    // The settings can contain a join token, a gossip key or the password of a proxy.
+    // Make the settings file private, because it can contain a join token, a gossip key or the password of a
+    // proxy.
     return {
       kind: "write",
       path,

@@ -115,7 +115,8 @@ export async function deleteLocalData(
   }
   for (const { path } of oldDirectories) await attempt(deleteOldDirectory(path));
   if (mounts.length === 0) return problems;
-  // Leave the directory first, because a process whose working directory is gone cannot start programs.
+  // If this process's working directory is inside a managed directory that is about to be removed, leave it
+  // first. A process whose working directory is gone cannot start programs.
   if (mounts.some(({ path, movedTo }) => isWithin(Deno.cwd(), movedTo ?? path))) Deno.chdir("/");
   const root = new RootAccess(options.dataDir, application);
   for (const { path } of mounts) await attempt(root.endManagedDirectory(path));

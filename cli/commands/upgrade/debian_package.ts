@@ -45,7 +45,7 @@ export async function repackInstalled(path: string): Promise<void> {
     }
     const control = (await query("--status", NAME)).replace(/^(Status|Config-Version): .*\n/gm, "");
     await Deno.writeTextFile(`${root}/DEBIAN/control`, control);
-    // The executable is compressed already.
+    // Build the package without compression (`-Znone`), because the executable is already compressed.
     await aptOutput(APT, ["dpkg-deb", "--root-owner-group", "-Znone", "--build", root, path]);
   } finally {
     await removeAll(root);

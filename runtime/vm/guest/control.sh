@@ -6,8 +6,8 @@
 # start.
 await_start() {
   until [ -s "$1/pid" ] || [ -e "$1/ended" ]; do
-    # Sleep with `read`, because usleep would start a new process each time, which takes CPU time from the
-    # start itself.
+    # Sleep with the builtin `read`. usleep would start a new process each time, and take CPU time from the
+    # process that is starting.
     read -r -t 0.05
     # The supervisor sends nothing at this point, so readable input means that it has disconnected.
     read -r -t 0 || continue

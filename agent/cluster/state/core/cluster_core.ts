@@ -275,7 +275,10 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#detector.machineIsSilent(probe));
   }
 
-  /** Handles the result of the effect `probe-proxy`. */
+  /**
+   * Handles the result of probing the proxy of a node whose agent is unreachable (the effect `probe-proxy`).
+   * `isOpen` says whether the proxy's port accepted the connection.
+   */
   proxyProbed(nowMs: number, probe: ProxyProbe, isOpen: boolean): ClusterEffect[] {
     return this.#input(nowMs, () => this.#proxies.probed(probe, isOpen));
   }

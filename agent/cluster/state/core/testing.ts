@@ -99,7 +99,10 @@ export class SharedRequests implements StoredRequests {
   memberIds = () => this.members;
   activeMemberIds = () => this.members;
 
-  /** Performs the effect `store-requests`. `requestOf` returns the complete request of a workload. */
+  /**
+   * Stores the spawn requests of a node's workloads in memory, as the effect `store-requests` does in the
+   * cluster's records. `requestOf` returns the complete request of a workload.
+   */
   store(
     nodeId: string,
     { wanted, kept }: RequestPlan,

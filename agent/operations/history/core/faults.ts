@@ -66,8 +66,9 @@ export function examine(
     crashes: state.crashes,
     fault: kind === undefined ? "" : `${kind} ${state.restarts}`,
   };
-  // Decide whether this is a new fault. Also count a change of the status as a crash, because nodes that run
-  // the original Go implementation of Hypercore publish no crash count.
+  // Decide whether this is a new fault. A change of the status to a crashed one counts as a crash even if the
+  // crash count has not grown, because nodes that run the original Go implementation of Hypercore publish no
+  // such count.
   const isNew = known !== undefined && kind !== undefined && known.fault !== memory.fault;
   const crashes = Math.max(
     state.crashes - (known?.crashes ?? state.crashes),

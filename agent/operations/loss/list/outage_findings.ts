@@ -11,8 +11,8 @@ import type { DownNode, Outage, OutageEffect } from "../core/outage.ts";
 import { someOf } from "../core/snapshot.ts";
 
 /**
- * What an affected service can be doing, worst first. Each entry has the outcome, and the wording for one and
- * for several services.
+ * The possible effects of a node's outage on a service, worst first. Each entry has the effect's id, followed
+ * by its wording for one service and for several.
  */
 const OUTCOMES = [
   ["waits", "service is waiting for it", "services are waiting for it"],

@@ -135,9 +135,9 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
 }
 
 /**
- * Returns whether an old replica that has no persistent data must keep receiving requests after a failed
- * update. This is the case if its replacements have data and were therefore not rolled back, but none of them
- * is serving.
+ * Returns whether an old replica without persistent data must keep receiving requests after a failed update.
+ * It must if its replacements have persistent data and none of them is serving. Replicas with data are not
+ * rolled back, so nothing else would serve the requests.
  */
 export function awaitsSuccessor({ serving, instances }: Situation, { workload }: ListedInstance): boolean {
   const request = workload.sourceRequest;

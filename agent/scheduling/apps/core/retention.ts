@@ -86,8 +86,9 @@ export function garbageOf(
   const own = revisions.filter((each) =>
     !lineage || !each.lineage || each.lineage === lineage || !isOld(each, nowMs)
   );
-  // Count revisions with real changes separately. Revisions caused by joining or leaving nodes, or by rerun
-  // jobs, must not push out the ones that a user may want to roll back to.
+  // Keep the newest revisions that changed the application's settings, in addition to the newest revisions
+  // overall. Otherwise, revisions caused by joining or leaving nodes, or by rerun jobs, would push out those
+  // that a user may want to roll back to.
   const declared = own.filter(({ key, isIncidental }) => !isIncidental && !isPartial(key));
   const kept = new Set([
     ...own.slice(0, MAX_REVISIONS),

@@ -200,8 +200,8 @@ export class RollingUpdate {
     const { instances, rollout, revision, memory } = this.#situation;
     const all = [...instances.values()].filter(({ isLive, workload }) => {
       const replica = workload.sourceRequest?.replica;
-      // Ignore replicas of a revision newer than the one being rolled out. That revision may already be the
-      // desired one, without this node having heard of it yet.
+      // Ignore replicas of a revision newer than the one that this node is rolling out. Another node may
+      // already have deployed that newer revision, and this node has not received the change yet.
       return isLive && !hasEnded(workload) && replica?.service === replicas[0].release.service!.name &&
         (replica.revision === revision || numberOf(replica.revision) < numberOf(revision) ||
           rollout.servingIds.includes(workload.id) || this.#added.has(workload.id));

@@ -121,8 +121,8 @@ export class StartPlan {
     const declared = declaredBy(ownSlot);
     const primary = absentPrimary([...requestedVolumes(template), ...declared]);
     if (primary === undefined) return this.start(replica);
-    // Check again later whether the volumes' node is back. If it comes back without replicas, no event
-    // triggers a reconciliation of the application.
+    // The node with the replica's volumes is unreachable, so poll for its return. If it comes back without
+    // any replicas, no event would trigger a reconciliation of the application.
     memory.wakeAt(nowMs + SWEEP_MS);
     const { members: group } = groupWith(
       requestedVolumes(template),

@@ -94,7 +94,8 @@ async function createDirectory(directory: string, fill: (directory: string) => P
 }
 
 /**
- * Writes one stored file or directory. Returns descriptions of anything that could not be put in its place.
+ * Writes one of the project's stored files or directories into the checkout directory. Returns a description
+ * of each item that could not be written to its original path.
  */
 async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
   const { path, data, service, uid, gid } = file;

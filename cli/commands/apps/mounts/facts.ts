@@ -90,8 +90,8 @@ function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
   const real = realPath(path);
   const managed = [...known.folders?.volumes.map(({ path }) => path) ?? [], ...includedDirectories(mounting)];
   if (managed.some((directory) => isWithin(real, directory))) return true;
-  // A read-only path may exist on several nodes if `hypercore node allow` has opened its directory to all
-  // workloads.
+  // Do not tie a read-only path to this node if `hypercore node allow` has opened its directory to all
+  // workloads. Such a path may exist on several nodes.
   if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
   if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
   return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service.template!));

@@ -62,7 +62,7 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
 interface CopyingProject extends Plan, Run {
   application: string;
   copies: PlainCopy[];
-  /** Disposing this stack releases the resources of the volume copies to Docker. */
+  /** Holds the resources for copying the project's volumes to Docker. Disposing the stack releases them. */
   held: DisposableStack;
 }
 

@@ -56,8 +56,9 @@ export function linkOf(
 }
 
 /**
- * Compares which outside clients can reach the published ports of the Docker `containers` with which will
- * reach the ports of the migrated services. `workload` is a sample IPv4 address of a workload.
+ * Finds out how a migration changes which outside clients can reach the published ports. Compares the
+ * firewall's treatment of the Docker `containers` with that of the migrated services. `workload` is a sample
+ * IPv4 address of a workload.
  */
 export function visitorChanges(
   services: readonly Service[],
