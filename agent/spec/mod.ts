@@ -256,8 +256,8 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
 }
 
 /**
- * Like {@linkcode parseSpawn}, for an existing workload. Accepts the request even if the node has since been
- * renamed or now reserves one of its ports.
+ * Parses the stored spawn request of an existing workload. Unlike {@linkcode parseSpawn}, accepts the request
+ * even if the node has since been renamed, or now reserves one of the workload's ports.
  */
 export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });

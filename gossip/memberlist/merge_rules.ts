@@ -238,8 +238,9 @@ export class MergeRules {
     const { config, self, delegate, counters } = this.#ctx;
     const isOwnPast = node === self && aliveRecord.incarnation < self.incarnation &&
       this.#former.some((former) => former.equals(aliveRecord.addr, aliveRecord.port));
-    // The message names one of this node's own former addresses. Do not ping that address to verify the
-    // message. If the machine still has the address, as with 127.0.0.1, this node would answer its own ping.
+    // The alive message is an outdated one from this node itself, with one of its former addresses. Reject it
+    // without the usual verifying ping: if the machine still has that address, this node would answer its own
+    // ping and see a name conflict.
     if (isOwnPast) return this.#disown(aliveRecord);
     const conflict = () => {
       counters.conflicts++;

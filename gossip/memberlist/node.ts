@@ -103,7 +103,10 @@ export class Suspicion {
       from: string;
       nowMs: number;
       timers: TimerHeap;
-      /** Factor by which the suspicion timeout of the Lifeguard algorithm is shortened, at most 1. */
+      /**
+       * Factor, at most 1, that shortens the suspicion timeout: the time after which a suspected node is
+       * declared dead.
+       */
       share: number;
       /**
        * Factor for the minimum suspicion timeout. That minimum applies once enough nodes have confirmed the

@@ -51,7 +51,10 @@ export class Leaver {
     );
   }
 
-  /** Returns the timeout for broadcasting a message. It is shorter if broadcasts are sent immediately (`eager`). */
+  /**
+   * Returns how long to wait for the announcement that this node is leaving to spread, in milliseconds. The
+   * time is shorter if gossip sends new broadcasts immediately (`eager`).
+   */
   #spreadMs(): number {
     const { eager, probeTimeoutMs } = this.#memberlist.config;
     const { broadcastTimeoutMs } = this.#config;

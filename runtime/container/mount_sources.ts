@@ -80,9 +80,9 @@ export async function replacedMounts(
     node: readMountTable(),
     task,
   });
-  // If a mount's source was changed for the container's next start, report the mount as if its old source had
-  // been deleted and had no files. Such a report needs no confirmation, which is right because root chose the
-  // new source.
+  // Also report the mounts whose source the root user has changed for the container's next start. Describe
+  // their old source as deleted and empty, so that the restart does not ask for a confirmation of root's own
+  // change.
   const relinked = { cause: "deleted", location: "", hasFiles: false } as const;
   return [
     ...replaced,

@@ -40,7 +40,8 @@ export async function requireSpace(
   // Count only anonymous and shared memory. The rest is cache, which the kernel can free. The counters have
   // different names in cgroup v1 and v2.
   const held = stat.matchAll(limit2 ? /^(?:anon|shmem) (\d+)$/gm : /^total_(?:rss|shmem) (\d+)$/gm);
-  // Without a memory limit, the result is NaN, so the comparison below is false.
+  // Calculate how much memory the container has left for files. Without a memory limit, this is NaN, so the
+  // comparison below is false and any size is accepted.
   const roomBytes = held.reduce((room, [, bytes]) => room - Number(bytes), parseInt(limit2 || limit1)) -
     WRITER_BYTES;
   if (sizeBytes > roomBytes) {

@@ -119,7 +119,8 @@ async function endProcess(
 ): Promise<void> {
   const state = await process.state(signal);
   if (state === undefined) return;
-  // Do not wait for a process that was never started, because it would never report an exit.
+  // Kill the process and wait for its exit only if it has started and not stopped. A process that was never
+  // started would never report an exit.
   if (state.status !== Status.CREATED && state.status !== Status.STOPPED) {
     const endsGroup = [CHECK_PREFIX, GROUP_PREFIX].some((prefix) => process.execId.startsWith(prefix));
     if (endsGroup) await killGroup(process, { pid: state.pid, log });

@@ -51,7 +51,10 @@ export function encodeBase(base: number): Uint8Array<ArrayBuffer> {
   return new TextEncoder().encode(`${String(base).padStart(BASE_DIGITS, "0")}\n`);
 }
 
-/** Decodes the result of {@linkcode encodeBase}; undefined if it is invalid. */
+/**
+ * Decodes the stored offset of a log's first retained byte, as written by {@linkcode encodeBase}. Returns
+ * undefined if it is invalid.
+ */
 export function decodeBase(bytes: Uint8Array): number | undefined {
   const match = /^(\d{20})\n$/.exec(new TextDecoder().decode(bytes));
   if (!match) return undefined;

@@ -182,8 +182,9 @@ export class Stamper {
 
   async #advance(signal: AbortSignal): Promise<Stamp | undefined> {
     this.#written = undefined;
-    // Read the local copy's version stamp before the flush. An earlier agent may have left a write of that
-    // stamp in flight, and the flush ensures that it has reached all copies.
+    // Read the version stamp from this node's disk image before flushing the volume. An earlier agent may
+    // have written that stamp without waiting for the mirrors, and the flush then ensures that all copies
+    // have it.
     const last = await this.#image.stamp();
     const sizeBytes = await this.#image.sizeBytes();
     await this.#front.flush(signal);

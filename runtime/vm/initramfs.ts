@@ -17,7 +17,8 @@ import { librariesOf, outputOf } from "./programs.ts";
 const PROGRAMS = { busybox: "busybox", crun: "crun", dropbear: "dropbear", gnutar: "tar" };
 
 /**
- * The text files of a guest's initramfs that are built into the agent, instead of being copied from the host.
+ * Contents of the scripts and configuration files in a virtual machine's initramfs, by path. They are built
+ * into the agent, while the initramfs's other files are copied from the host.
  */
 export const GUEST_TEXTS: Readonly<Record<string, string>> = {
   "init": init,

@@ -48,7 +48,8 @@ type Findings = Partial<
  */
 export interface MemberAddress {
   /**
-   * Returns the address that this node would advertise after enrolling a node that connected to `reachedAt`.
+   * Returns the address that this node would advertise after admitting a new member that connected to its
+   * local address `reachedAt`. Changes nothing.
    */
   after(reachedAt: string): HostPort;
   /**

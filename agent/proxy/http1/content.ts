@@ -124,7 +124,8 @@ async function moveChunked(source: Source, sink: ContentSink, options: ContentOp
       const to = scanner.scan(source.buffer, from, source.end, onData);
       if (scanner.dataBytes > maxBytes) throw new HttpError(413, "the body is too large");
       if (raw) {
-        // Includes the size line of the last chunk. `moveTrailers` writes the trailers that follow.
+        // Forward the chunked body unchanged, up to and including the size line of its last chunk.
+        // `moveTrailers` writes the trailers that follow.
         await sink.write(source.buffer.subarray(from, to), from);
       } else {
         for (let i = 0; i < ranges.length; i += 2) {

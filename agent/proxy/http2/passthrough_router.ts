@@ -70,8 +70,8 @@ export class PassthroughRouter implements RequestRouter {
     if (!found) throw routes.refusal(hostPort, authority, Date.now());
     const service = found.replica?.service;
     const route = service?.replicas.find((each) => each.route.id === id)?.route ?? found;
-    // The replica to which this connection is passed through was removed from the service. The client must
-    // reconnect to reach another replica.
+    // This HTTP/2 connection is passed through to one replica, which has since been removed from the service.
+    // The client must reconnect to reach another replica.
     if (route.id !== id && service !== undefined && service.id === replica?.service.id) return false;
     if (route.id !== id) throw new HttpError(421, "the connection belongs to another workload");
     return candidates(route).some((candidate) => keyOf(candidate) === keyOf(upstream));

@@ -188,7 +188,8 @@ export class PublishedUdp {
   /** Opens sockets for new addresses of the node, and closes the sockets of removed addresses. */
   bindAddresses(): void {
     if (this.#families.length === 0) return;
-    // The kernel itself selects the right source for link-local addresses, which have a scope.
+    // List the node's addresses that need their own socket. Skip link-local addresses (those with a scope
+    // id), because the kernel already picks the right source address for replies from them.
     const present = new Set(
       Deno.networkInterfaces().filter(({ family, scopeid }) => this.#families.includes(family) && !scopeid)
         .map(({ address }) => address),

@@ -167,8 +167,9 @@ export class AppChanges {
       const named = options.areDependencies ? [] : only.length > 0 ? only : chosen;
       const { dataImages } = this.#options;
       dataImages.requireNamed(name, { resumed: chosen.filter((each) => !named.includes(each)), action });
-      // A restore leaves a service stopped if its image is newer than the restored data. If the user starts
-      // it anyway, its completed dependencies, such as a database migration, may run again too.
+      // Check whether the user is explicitly starting a service that a restore left stopped because its image
+      // is newer than the restored data. If so, the service's completed dependencies, such as a database
+      // migration, may run again too.
       const startsNewer = dataImages.leftStopped(name).some((service) => named.includes(service));
       const { running, isRerun } = activityOf(name, { ...this.#options, current, chosen });
       return {

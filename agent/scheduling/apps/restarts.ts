@@ -68,8 +68,8 @@ export class Restarts {
   async *restart(application: string, options: RestartOptions): AsyncGenerator<RolloutMessage> {
     const { store, manager, appLocks } = this.#options;
     const run: Run = { ...options, application, action: `restart "${application}"`, generations: new Map() };
-    // Take the lock only to fetch the records that the previous command wrote on another node. Holding it
-    // would block deploys.
+    // Take the application's lock and release it at once. Taking it fetches the records that the previous
+    // command wrote on another node. Holding it during the restart would block deployments.
     await (await appLocks.take(application, run)).release();
     let problem: string | undefined;
     for (const step of this.#plan(run)) {

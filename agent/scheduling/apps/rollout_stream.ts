@@ -36,8 +36,8 @@ export const POLL_MS = 1_000;
  */
 const RECOVERY_MS = 5_000;
 /**
- * How long a deployment that changes nothing waits for a replica that is starting or about to start, in
- * milliseconds. This can happen after a failed update. It replaces {@linkcode RECOVERY_MS} in that case.
+ * If a deployment changes nothing but a replica is still starting, as can happen after a failed update, it
+ * waits this many milliseconds for the replica instead of {@linkcode RECOVERY_MS}.
  */
 const START_MS = 60_000;
 

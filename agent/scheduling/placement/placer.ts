@@ -331,8 +331,9 @@ export class Placer {
         if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
         await use?.undo();
         if (round.isAlone || (isFinal(error) && !await round.onlyWithImage(error))) throw error;
-        // A node that agrees to run a workload neither reserves resources nor guarantees that it can pull the
-        // image. These failures therefore do not reduce the node's reputation.
+        // Do not lower the node's reputation if the start failed for lack of capacity or of the image. By
+        // agreeing to run a workload, a node neither reserves resources nor promises that it can pull the
+        // image.
         const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);
         if (!isExcused) this.#options.beacon.note(nodeId, "spawn-broken");
         round.failed(nodeId, error);

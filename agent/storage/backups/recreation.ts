@@ -46,8 +46,8 @@ export async function recreateVolume(
     // Reuse the volume's id, so that it keeps its backups and its mirror settings.
     await volumes.restores.revive({ ...backup, register: (await registers.read(known)).value });
   } else {
-    // Create the volume with a new id, because its mirror settings have changed, or because it has only
-    // offsite backups and the cluster has no record of it any more.
+    // Create the volume with a new id. The old id cannot be reused, because the mirror settings have changed,
+    // or because the cluster no longer has a record of the volume, which exists only in offsite backups.
     const mirroring = settings && withoutCopies(settings);
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }

@@ -33,7 +33,8 @@ syscall($sys_prctl, $PR_SET_PDEATHSIG, $SIGKILL) == 0 && getppid == $restic or e
 open(my $listener, "<&=", $listener_fd) or die "cannot open the listener: $!\n";
 my $zeros = "\0" x $blob_bytes;
 
-# Gives an empty file its length without allocating it. restic asks for that before the file's first write.
+# Handles restic's request to preallocate an empty file before its first write. Only sets the file's length,
+# so that the file stays sparse.
 sub extend {
   my ($file, $mode, $offset, $length) = @_;
   return $mode == 0 && $offset == 0 && -f $file && -z _ && truncate $file, $length;

@@ -177,8 +177,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     for (const managed of await this.#read()) {
       if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
       if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
-      // Turn the empty managed directory back into a plain directory. Do so by copying, which preserves the
-      // directory's owner and mode, and any file that is written in the meantime.
+      // Turn the empty managed directory back into a plain directory. Use the normal copying procedure
+      // although it is empty, to preserve its owner and mode, and any file that is written in the meantime.
       using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
       await copy.begin(signal);
       await copy.finish(signal);

@@ -17,7 +17,9 @@ import { setAside } from "./set_aside.ts";
 /** Thrown if the primary's disk has no space for the data of a mirror. */
 export class NoSpaceError extends RuntimeError {}
 
-/** The parts of a `VolumeMount` that a {@linkcode Fetch} needs. */
+/**
+ * The parts of a `VolumeMount` that {@linkcode Fetch} needs to copy a mirror's data to the volume's primary.
+ */
 interface Mount {
   readonly name: string;
   readonly primary: Primary;

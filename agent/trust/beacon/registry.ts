@@ -304,7 +304,7 @@ async function exchange(
   line: string,
   signal: AbortSignal,
 ): Promise<string> {
-  // The signal also cancels a pending connect.
+  // Pass the signal here, so that an abort also cancels a connection attempt that is still pending.
   using connection = await connectTcp({ hostname: address.host, port: address.port, signal });
   const close = () => {
     try {

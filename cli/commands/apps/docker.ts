@@ -13,7 +13,9 @@ export function loadMigration() {
   return import("../migration/mod.ts");
 }
 
-/** Like {@linkcode loadMigration}, but returns undefined if the user's PATH has no `docker`. */
+/**
+ * Imports the code for migrations from and to Docker. Returns undefined if the user's PATH has no `docker`.
+ */
 export async function loadMigrationIfDockerIsInstalled(io: Io) {
   return hasDockerCommand(io) ? await loadMigration() : undefined;
 }

@@ -214,7 +214,10 @@ export function networkNameOf(value: Value, name: string): string {
   return parsedBy({ ...value, kind: "scalar", value: normalizedNetworkName(name) }, parseNetworkName);
 }
 
-/** Like {@linkcode networkNameOf}, but does not check that the result is a valid name. */
+/**
+ * Converts a Compose network name to lower case, and replaces its dots with hyphens. Unlike {@linkcode
+ * networkNameOf}, does not check that the result is a valid name.
+ */
 export function normalizedNetworkName(name: string): string {
   return name.toLowerCase().replaceAll(".", "-");
 }

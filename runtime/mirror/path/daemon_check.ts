@@ -11,8 +11,8 @@ import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
 /** Size of the test write, in bytes. FUSE splits the write into parallel requests of at most 1 MiB. */
 const TEST_BYTES = 4 << 20;
 /**
- * Throttled rate of the test write, low enough that some requests are still pending when the next one
- * arrives.
+ * Write rate in the test of whether QEMU handles parallel writes correctly. It is throttled, so that some
+ * requests are still pending when the next one arrives.
  */
 const TEST_BYTES_PER_SECOND = 16 << 20;
 const TIMEOUT_MS = 30_000;

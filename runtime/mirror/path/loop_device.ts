@@ -35,7 +35,10 @@ const LONG_REQUEST_KB = 1_024;
 const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 /** Number of randomly chosen loop devices that a mount tries. */
 const CANDIDATES = 4;
-/** Options of every mount. Zeroing the inode tables would only fill the sparse files. */
+/**
+ * ext4 options for every mount of a volume. `noinit_itable` keeps the kernel from zeroing the inode tables,
+ * which would only make the sparse disk images take more space.
+ */
 const COMMON_OPTIONS = ["nosuid", "nodev", "noinit_itable", "errors=remount-ro"];
 
 /**

@@ -67,9 +67,9 @@ export function withCauses(
 }
 
 /**
- * Finds the live nodes whose only problem is a full disk. Returns, by node id, the topic and subject of the
- * finding that reports the full disk. A node still qualifies if it reports the fault "disk", because a full
- * disk causes that fault too.
+ * Finds the live nodes whose only problem is a full disk. Maps each node's id to the topic and subject of the
+ * check result that reports the full disk. The node's own fault report "disk" does not count as a further
+ * problem, because a full disk causes it.
  */
 function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
   const full = findings.filter(({ topic, status }) =>

@@ -161,8 +161,8 @@ function rollBack(situation: Situation): AppStep[] {
       (!isLive || (status === "starting" && generation > 1n))
     );
     if (successor !== undefined) tolerated.add(successor.workload.id);
-    // Keep the old replica only if its replacement is not on a live node. Otherwise, starting the old replica
-    // would stop the replacement.
+    // Keep the old replica only if no replacement for it exists on a live node. If one exists, starting the
+    // old replica would stop that replacement.
     return successor?.isLive !== true;
   });
   return keep(situation, desired, tolerated);

@@ -404,8 +404,8 @@ export class StartPlan {
   }
 
   /**
-   * Returns the node that the plan chose for a new replica. Returns undefined after a failed start, so that
-   * the placer chooses.
+   * Returns the id of the node that the deployment's plan chose for a new replica. Returns undefined once a
+   * start of the replica has failed, so that a node is chosen afresh.
    */
   #plannedNode({ id }: DesiredReplica): string | undefined {
     const { target, rollout, memory } = this.#situation;

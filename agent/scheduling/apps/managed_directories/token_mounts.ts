@@ -1,6 +1,6 @@
 /**
- * Keeps clients with API tokens from mounting managed directories, and project directories whose files root
- * runs. Paths are compared as text, regardless of their node, unless root's deployment has tied them to the
+ * Prevents clients with API tokens from mounting managed directories, and project directories from which the
+ * root user deploys. A protected path is protected on all nodes, unless root's deployment has tied it to the
  * application's home node. See docs/trust.md.
  */
 

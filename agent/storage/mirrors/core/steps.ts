@@ -33,8 +33,9 @@ export function isPrimary({ holder, copyId }: Primary, value: Register | undefin
 }
 
 /**
- * Returns an update of a volume's mirroring fields that keeps the current epoch. The update is written even
- * if it changes nothing, so that no earlier proposal that is still pending can commit afterwards.
+ * Returns an update that sets mirroring fields in a volume's replicated state, without starting a new epoch.
+ * The update goes through a Paxos round even if no field changes, which prevents an earlier, still pending
+ * proposal from committing later.
  */
 export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies">>): Update {
   return (current) =>

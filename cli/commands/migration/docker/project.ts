@@ -25,8 +25,9 @@ export function projectsOf({ containers, volumes }: DockerState): DockerProject[
   const numberOf = (container: DockerContainer) => Number(labelOf(container, "container-number"));
   return [...names].sort().map((name) => ({
     name,
-    // Check the `oneoff` label too. A `docker run` container inherits the project label from an image that
-    // Compose built, but not `oneoff`.
+    // Select only containers that Compose created for services, which have the label `oneoff=False`. The
+    // project label is not enough, because a `docker run` container inherits it from an image that Compose
+    // built.
     containers: containers.filter((each) =>
       labelOf(each, "project") === name && labelOf(each, "oneoff") === "False"
     )
