@@ -164,7 +164,10 @@ export interface JobSpec {
   isAttached: boolean;
   /** Whether the agent removes the job automatically a minute after it exits. */
   isTemporary: boolean;
-  /** The application whose replicas may share volumes with the job. */
+  /**
+   * Name of the application that the job belongs to. The job may use the same volumes as that application's
+   * replicas.
+   */
   application?: string;
 }
 

@@ -140,9 +140,9 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    // Whether the container needs the seccomp filter that forbids creating setuid files, judging by its range
-    // of host user ids. Containers that share a range must all have the filter or all lack it. Undefined for
-    // a virtual machine, which shares its range with no one; its mounts decide instead.
+    // Whether the container's range of host user ids requires the seccomp filter that forbids creating setuid
+    // files. All containers that share a range must agree on this. Undefined if there is no such range, or
+    // for a virtual machine, which has a range of its own; the mounts then decide.
     const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
     const isFiltered = FILTER_LABEL in labels || byRange;
     const application = applicationByLabels(labels);

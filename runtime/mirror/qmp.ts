@@ -58,7 +58,7 @@ export class Monitor implements Disposable {
     );
     for (;;) {
       const message = await this.#receive(scope.signal);
-      if (message.id !== id) continue; // the greeting, or an event
+      if (message.id !== id) continue; // skip QEMU's greeting and events, which are not the response to this command
       if (message.error === undefined) return message.return;
       throw new RuntimeError("failed", `Cannot run "${command}": ${message.error.desc}`);
     }

@@ -86,7 +86,10 @@ export class VmState {
     return numbers && { memoryBytes: numbers[0], pids: numbers[1], oomKills: numbers[2] };
   }
 
-  /** Returns the last status that suspend.sh has written, or undefined if there is none yet. */
+  /**
+   * Returns the status of the virtual machine's latest suspend or resume order, as suspend.sh has written it.
+   * Returns undefined if there is none yet.
+   */
   suspension(): { order: string; state: string; reason: string } | undefined {
     const [, order, state, reason] = /^(\S+) (\S+) (.*)$/.exec(this.#lines("suspension")[0] ?? "") ?? [];
     return order === undefined ? undefined : { order, state, reason: reason.trim() };

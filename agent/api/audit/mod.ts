@@ -52,7 +52,7 @@ export interface LocalAuditOptions {
 export function localAudit({ nodeName, audit }: LocalAuditOptions): Audits {
   return {
     async read({ sinceMs, limit }) {
-      // One more than requested, to detect whether the response is truncated.
+      // Read one more entry than requested, to detect whether the response is truncated.
       const found = await audit.read({ sinceMs: Number(sinceMs), limit: limitOf(limit) + 1 });
       const entries = found.slice(-limitOf(limit)).map(({ atMs, ...entry }) =>
         create(AuditEntrySchema, { ...entry, atMs: BigInt(atMs), node: nodeName, count: entry.count ?? 1 })

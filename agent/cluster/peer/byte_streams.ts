@@ -196,7 +196,7 @@ class AcceptedStream implements ByteStream {
     try {
       yield* this.#socket.iterator({ destroyOnReturn: false });
     } catch {
-      // The connection was lost.
+      // Ignore the error. It means that the connection was lost, which ends the data.
     }
   }
 

@@ -452,7 +452,8 @@ export async function backUpCluster(
     throw targetError("conflict", { url, reason: "another node has written a backup at the same time" });
   }
   const fresh = copiedVolumes(uploaded.volumes.filter(({ name }) => !pending.has(name)), snapshots);
-  // Find the volumes without a fresh snapshot, including volumes that moved during the backup.
+  // Find the volumes whose current data has not reached this offsite backup, for example because they moved
+  // to another node while it ran.
   const stale = registers.filter(({ id }) => !fresh.has(id) && volumeRecords.get(id)?.holder);
   const unasked = standalone.filter(({ nodeId }) => !uploaded.answered.has(nodeId));
   const earlier = stale.length + unasked.length > 0 ? await readEarlier(repository, previous) : undefined;

@@ -331,7 +331,10 @@ export class Uploader implements AsyncDisposable {
     }
   }
 
-  /** Copies snapshots to the target. Adds the names of the volumes that miss the deadline to `late`. */
+  /**
+   * Copies the volumes' snapshots to the offsite repository. Adds the names of the volumes that miss the
+   * backup's deadline to `late`.
+   */
   async #copy(
     volumes: readonly SavedVolume[],
     { held, late, ...session }: Session & { held: readonly NodeVolume[]; late: Set<string> },

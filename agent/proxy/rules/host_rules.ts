@@ -94,8 +94,8 @@ export class HostRules<Target> {
 }
 
 /**
- * Returns a predicate that tests whether a lenient application could interpret `path` as one of the given
- * paths.
+ * Returns a predicate that tests whether a rule's paths match the request path `path` in any of the ways in
+ * which a lenient web application might normalize it.
  */
 function matcherOf(path: string): (paths: Paths) => boolean {
   const readings = lenientReadings(path).flatMap((reading) => [reading, reading.replace(/\/$/, "")]);

@@ -25,7 +25,7 @@ export class AppWatcher {
   readonly #options: AppWatcherOptions;
   /** Pending calls of {@linkcode next}, by application. */
   readonly #waiting = new Map<string, Set<() => void>>();
-  /** Applications that may have had routing rules or domains when they last changed. */
+  /** Names of the applications that may have had HTTP routing rules or domains after their last change. */
   readonly #ruled = new Set<string>();
   readonly #listeners: ((application: string) => void)[] = [];
   readonly #dependencies = new DependencyWatch();

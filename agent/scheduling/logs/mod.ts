@@ -58,7 +58,10 @@ export function openLogs(options: LogsOptions): Feature {
   };
 }
 
-/** Implements `LogService.Read`. */
+/**
+ * Streams the logs of the requested applications, services and workloads from all nodes. Implements
+ * `LogService.Read`.
+ */
 export async function* readLogs(
   request: ReadLogsRequest,
   context: HandlerContext,

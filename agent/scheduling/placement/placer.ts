@@ -50,7 +50,10 @@ import { WorkloadCounts } from "./workload_counts.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { requireClusterGrants } from "../../spec/grants.ts";
 
-/** Codes of non-retryable errors: they would occur on any node. */
+/**
+ * Error codes after which a placement does not try another node, because the same error would occur on any
+ * node.
+ */
 const FINAL: readonly RuntimeError["code"][] = [
   "invalid",
   "not-found",

@@ -14,7 +14,8 @@ import { mountName, mountsOf } from "./mount_sources.ts";
 import { belongsToNode } from "../host/system_paths.ts";
 
 /**
- * The parts of a deployment or job that decide whether it comes from the project directory on the home node.
+ * The properties of a deployment or job that are needed to check whether it comes from the application's own
+ * project directory, on its home node.
  */
 export interface HomeRequest {
   application: string;

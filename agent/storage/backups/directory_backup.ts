@@ -177,7 +177,7 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
     return { started: started.promise, done };
   });
   const all = Promise.all(passes.map(({ done }) => done));
-  all.catch(() => {}); // awaited below
+  all.catch(() => {}); // avoids an unhandled rejection; the promise is awaited below
   let pausedAtMs = Infinity;
   try {
     // Wait until each restic process has requested the previous backup (its parent snapshot), where it is

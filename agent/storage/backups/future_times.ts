@@ -89,9 +89,11 @@ export class FutureTimes {
   }
 
   /**
-   * Corrects the backup times that lie in the future, in all lists of a volume's backups and in its history
-   * of restores. Call this only after all volumes have the new backup. If it is interrupted, the volumes of
-   * an older restore point have different times, which makes that restore point unusable.
+   * Corrects the timestamps of a volume's backups that lie in the future, in each node's catalog and in the
+   * volume's history of restores.
+   *
+   * Call this only after all volumes have a new backup. An interruption leaves the volumes of an older
+   * restore point with different timestamps, which makes that restore point unusable.
    */
   async correct(
     { volume, repository }: OpenRepository,

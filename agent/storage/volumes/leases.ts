@@ -420,8 +420,8 @@ export class Leases implements AsyncDisposable {
    */
   #setFence(): Promise<void> {
     const { users, fence } = this.#options;
-    // Serialize these updates with the lock for the empty key. The other keys are volume names, which are
-    // never empty.
+    // Serialize the updates of the watchdog's deadlines with the lock for the empty key. The other keys of
+    // this lock are volume names, which are never empty.
     return this.#lock.run("", async () => {
       const deadlines = new Map<string, Deadline[]>();
       for (const { id, volumes } of this.#leases.size > 0 ? users() : []) {

@@ -454,7 +454,7 @@ export class Sleeper implements WorkloadSleeper {
       await this.#start(workload, signal);
     } catch (error) {
       if (signal.aborted) return;
-      workload.record = { ...workload.record, isAsleep: false }; // the workload's resources are allocated again
+      workload.record = { ...workload.record, isAsleep: false }; // mark the workload as awake, because the attempt to wake it has allocated its resources again
       return await this.#startAgain(workload, error);
     }
     this.#context.emit(

@@ -146,7 +146,8 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
         await complete(context, workload);
         await context.resume(workload);
       } else {
-        // The stop is queued behind this operation, so it must not be awaited here.
+        // Stop the workload in the background. The stop is queued behind the current operation on this
+        // workload, so awaiting it here would deadlock.
         context.background(
           "cannot remove the container of a canceled move, will retry",
           id,

@@ -45,7 +45,7 @@ export async function restart(
 async function servicesOfReplicas({ ids, api }: Targets): Promise<Selection[]> {
   const selections: Selection[] = [];
   for (const id of ids) {
-    const inspected = await api.client(WorkloadService).inspect({ id }).catch(() => undefined); // Ignore errors here. The restart itself reports them later.
+    const inspected = await api.client(WorkloadService).inspect({ id }).catch(() => undefined); // skip a workload that cannot be inspected; the restart itself reports the error later
     const replica = inspected?.workload?.sourceRequest?.replica;
     if (replica !== undefined) {
       selections.push({ application: replica.application, services: [replica.service] });

@@ -41,8 +41,8 @@ export class ExportBitmaps {
   }
 
   /**
-   * Starts a new dirty bitmap on this mirror. With `isSettled`, drops the bitmaps that are older than
-   * `bitmap` instead. See `Mirror.track`.
+   * Starts a new dirty bitmap named `bitmap` on this mirror. If `isSettled` is set, the bitmap must already
+   * exist, and the older bitmaps are dropped. See `Mirror.track`.
    */
   async track({ backEnd, bitmap, isSettled }: TrackRequest): Promise<void> {
     const request = { backEnd: checkedId(backEnd), bitmap: checkedId(bitmap) };

@@ -62,8 +62,8 @@ export async function extentsOf(
 }
 
 /**
- * Calls `list`, which returns a limited number of blocks, until all ranges are covered. Returns all listed
- * blocks.
+ * Collects the blocks that `list` reports within `ranges`. Each call of `list` returns at most
+ * `MAX_LISTED_BLOCKS` blocks, so it is called again for the rest of the ranges.
  */
 async function listAll(
   ranges: BlockRange[],

@@ -17,7 +17,10 @@ import { MemoryMirror } from "./memory_mirror.ts";
  * `flush`, which thus simulates the workload's `fsync`.
  */
 export class MemoryBlockStore implements BlockStore {
-  /** The result that {@linkcode lacks} returns. */
+  /**
+   * Set by a test to simulate that this node lacks a program or device for storing volume copies. {@linkcode
+   * lacks} returns this message.
+   */
   lacking: string | undefined;
   /** Whether mirrored writes from and to this machine are blocked. Calls between agents are not affected. */
   isCutOff = false;

@@ -27,8 +27,8 @@ export interface FloatingAddress extends Disposable {
    */
   ask(mac?: string): void;
   /**
-   * Returns the MAC addresses of the other machines that have answered for the address, or announced it,
-   * since the last call.
+   * Returns the MAC addresses of the other machines that have claimed the floating address since the last
+   * call, in an answer or an announcement.
    */
   answers(): string[];
   /** Probes the LAN's router, and returns the result of the previous probe. Never throws. */

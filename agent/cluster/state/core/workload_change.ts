@@ -71,8 +71,8 @@ function backupChange(before: WorkloadState, { backupProblem }: WorkloadState): 
 
 function startDetail(before: WorkloadState, after: WorkloadState): string {
   const { restarts, notice, crashes, exitReason, exitCode } = after;
-  // Infer the cause from the crash count. The first restart is so quick that other nodes may never see the
-  // crashed state.
+  // If the crash count has risen, name the last exit as the cause of the restart. The status cannot show
+  // this, because the first restart is so quick that other nodes may never see the workload as crashed.
   const cause = crashes > before.crashes ? ` after ${exitReason || `exit code ${exitCode}`}` : "";
   const restart = restarts > before.restarts ? `restart ${restarts}${cause}` : "";
   return notice === before.notice ? restart : `${restart}; ${notice}`;

@@ -120,7 +120,7 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    */
   project?: Project | string;
   folders?: Application["folders"];
-  /** The application as the client sent it. Set only for a deployment. */
+  /** The application's definition as the client sent it. Set only if the change is a deployment. */
   deployed?: Application;
   /** Name of the service that gets a new image from `hypercore update`. */
   updated?: string;

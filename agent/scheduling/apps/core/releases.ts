@@ -22,8 +22,8 @@ export interface ReleaseOptions {
   /** Reports whether all replicas of a service must be replaced, even if the service is unchanged. */
   isRenewed?: (service: string) => boolean;
   /**
-   * Returns whether a replica that has exited should run again. It is replaced, but services that depend on
-   * it with `restart: true` are not.
+   * Returns whether a replica that has exited should run again. Such a replica is replaced by a new one. That
+   * does not restart the services that depend on it with `restart: true`.
    */
   isRerun?: (id: string) => boolean;
   /**

@@ -272,8 +272,8 @@ export class StartPlan {
       // If the new replica uses a volume where the old one used a host directory, do not tie it to the old
       // replica's node. The volume may have been filled on another node.
       if (pinnedDirectories(earlier).length > 0 && !shareData(template, earlier)) return undefined;
-      // If the old replica's node is unreachable, let the `Placer` choose the node. It knows whether the
-      // volumes are still there, or were restored or discarded.
+      // If the old replica's node is unreachable, leave the choice of the node to the `Placer`. It knows
+      // whether the replica's volumes are still on that node, or were restored elsewhere or discarded.
       if (!haltedOn || !isLive(haltedOn)) return undefined;
       // Check that the volumes are still on the node where the old replica was stopped. They may have failed
       // over to a mirror since, even though that node is live.

@@ -53,8 +53,9 @@ export async function planManagedDirectories(
   const { project: { application }, action, io } = deployment;
   const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
     each.application === application.name && !belongsToNode(each.path) &&
-    // Also stop a service whose mount source no longer exists. The directory may have been renamed to one of
-    // the paths to convert, and the running service still has it mounted.
+    // Stop the services that mount one of the paths to convert, and those whose mount source no longer
+    // exists. Such a source may have been renamed to one of these paths while the service still has it
+    // mounted.
     (commonDirectory([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
   );
   const job = users.find(({ service }) => service === undefined);

@@ -30,9 +30,9 @@ export function useSharedDirectories(
     const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
-    // Add a constraint for the shared directory's node, unless the service is already tied to a node. Ignore
-    // the service's other bind mounts here, because they no longer tie it to a node once they become managed
-    // directories.
+    // Constrain the service to the node that has the other application's managed directory, unless the
+    // service already names a node. Its other bind mounts do not count as naming one, because they may become
+    // managed directories, which can move.
     const named = namedNode({ ...template, mounts: [bind.mount] });
     if (named === undefined) template.constraints.push(`node.name=${folder.node}`);
     return { ...bind, folder };

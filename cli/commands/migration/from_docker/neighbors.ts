@@ -55,7 +55,10 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
   return found;
 }
 
-/** Describes Docker's running containers for `lostRoutes`. */
+/**
+ * Returns the labels, networks and owning project of each running Docker container. `lostRoutes` uses them to
+ * find the reverse proxy routes that a migration would break.
+ */
 export function labeledContainers(
   migrating: readonly DockerProject[],
   docker: DockerState,

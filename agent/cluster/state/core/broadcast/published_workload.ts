@@ -119,10 +119,11 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // To save space, publish at most three mounts: one volume, one bind mount and one exclusive network
-    // share. These are enough for other nodes to keep the workload on the node with its data. Prefer the
-    // volume of a managed directory, and include a host path even if it has no data. Either one tells other
-    // nodes that API tokens may not access the workload's container.
+    // To save space, publish at most three of the workload's mounts: one volume, one bind mount and one
+    // exclusive network share. They suffice to tell other nodes that the workload depends on its data.
+    //
+    // Prefer the volume of a managed directory, and include a bind mount even if it holds no data. Other
+    // nodes deny API tokens access to a container that has either.
     mounts: [
       volumes.find(({ source }) => isOfManagedDirectory(source)) ?? volumes.at(0),
       mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),

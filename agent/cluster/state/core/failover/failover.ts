@@ -291,8 +291,8 @@ export class Failover implements RescheduleView {
     if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
       return undefined;
     }
-    // The workloads of a node that failed before this agent learned its state (an absent node) are known only
-    // from their stored spawn requests.
+    // Look up whether the workload's node is "absent": it failed before this agent learned its state. The
+    // workloads of such a node are known only from their stored spawn requests.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId);
     const isEvicted = this.#isEvicted(best);

@@ -62,7 +62,10 @@ export class UnattendedWorkloads {
     this.#context = context;
   }
 
-  /** Re-evaluates a workload. `instance` is the workload's highest-ranked instance, if there is one. */
+  /**
+   * Updates whether a workload with mirrored volumes is on a node whose agent is down. `instance` is the
+   * workload's highest-ranked instance, if there is one.
+   */
   check(id: string, instance: Instance | undefined): void {
     const { nowMs, selfId, table, instances } = this.#context;
     this.#notePlace(id, instance);

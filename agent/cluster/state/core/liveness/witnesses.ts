@@ -82,8 +82,8 @@ export class Witnesses {
     for (const id of about) {
       const each = this.#cases.get(id)!;
       each.askedMs = nowMs;
-      // Discard the earlier answers of nodes that could still reach the seemingly failed node, because those
-      // answers may be outdated.
+      // Before asking again whether the node has failed, discard the earlier answers that said it was still
+      // reachable, because they may be outdated.
       for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
     }
     // Prefer to ask nodes that have already confirmed another failure. The connections to them are open, and

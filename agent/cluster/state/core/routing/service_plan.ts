@@ -17,7 +17,10 @@ export interface PlannedReplica extends ServiceReplica {
   ownPorts: readonly number[];
   /** Set if the replica's spawn request has routing rules. */
   hasRules?: boolean;
-  /** Set if the replica's service is serving or only temporarily unavailable; see `Availability`. */
+  /**
+   * Set if requests may wait for the replica's service, because it is serving or only temporarily
+   * unavailable; see `Availability`.
+   */
   isAwaited?: boolean;
 }
 
