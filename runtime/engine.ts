@@ -47,8 +47,8 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   restart(id: string, options?: RestartOptions): Promise<ContainerInfo>;
   /**
-   * Like {@linkcode restart}, but only creates the task, which {@linkcode start} then starts. The container has the status
-   * `created`.
+   * Prepares an exited container for a restart, like {@linkcode restart}, but leaves its process waiting
+   * until {@linkcode start} is called. The container has the status `created` meanwhile.
    */
   prepare(id: string, options?: RestartOptions): Promise<ContainerInfo>;
   /**

@@ -45,8 +45,8 @@ function reservesLimits(request: Pick<VmSpawnRequest, "exceedsDefaults" | "runti
 }
 
 /**
- * Returns the memory that a node reserves for a workload whose limit is only a ceiling, in bytes, rounded up
- * to whole MiB. Returns undefined if the node reserves the full limit.
+ * Returns how much memory a node reserves for a workload that may use more than is reserved for it, in bytes,
+ * rounded up to whole MiB. Returns undefined if the node reserves the workload's full memory limit.
  */
 export function reservedBytes(request: MemoryRequest): number | undefined {
   if (reservesLimits(request)) return undefined;

@@ -92,8 +92,8 @@ export interface StorageRecordsOptions {
    */
   makeSpace: () => Promise<void>;
   /**
-   * Components that are opened later. Gossip membership opens after the store of this node's Paxos votes,
-   * because it announces that store's id.
+   * Components that are opened after the storage subsystem. Gossip membership is one of them, because it
+   * announces this node's voter id, which is known only once the storage subsystem is open.
    */
   later: { readonly membership: SerfMember };
 }

@@ -43,7 +43,7 @@ export async function restartWorkload(
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");
     if (workload.phase === "stopped") return await leaveStopped(context, workload);
     const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
-    // During a move, another node may own the workload.
+    // Refuse the restart while the workload is being moved, because another node may already own it.
     const isMoving = workload.hold ?? workload.record.takenFrom ?? workload.record.givenTo;
     if (isMoving !== undefined) throw refusal(id, "it is being moved");
     if (!isServing) throw refusal(id, `it is ${workload.phase}`);

@@ -363,8 +363,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Starts a stopped workload. Does nothing if it is already starting, running or sleeping. Throws like
-   * {@linkcode restart}.
+   * Starts a stopped workload. Does nothing if it is already starting, running or sleeping. Throws the same
+   * errors as {@linkcode restart}.
    */
   async resume(idOrName: string): Promise<void> {
     if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);

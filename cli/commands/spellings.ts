@@ -25,7 +25,8 @@ export const MOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /**
- * Returns the current spelling of the subcommand `name` of `parent`, which differs only for moved commands.
+ * Returns the name by which a subcommand is called today. This differs from `name` only for top-level
+ * commands that have since been moved into a command group.
  */
 export function currentSpelling(parent: Pick<CommandUnknownOpts, "parent">, name: string): string {
   return parent.parent === null ? MOVED_COMMANDS.get(name) ?? name : name;

@@ -195,6 +195,9 @@ export interface ProjectOutline {
   orphans?: ComposeApplication["orphans"];
   /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
   folder?: string;
-  /** Path of the project directory. Set only if the Compose files chose the application's name. */
+  /**
+   * Path of the project directory, if the application's name was taken from the Compose files. Absent if the
+   * name was chosen in another way.
+   */
   namingDirectory?: string;
 }

@@ -145,8 +145,8 @@ export class Reconnector {
 }
 
 /**
- * Number of attempts to contact former members after which the delay between attempts doubles. With fewer former members, the delay
- * doubles each time all of them have been contacted.
+ * The delay between attempts to contact former members doubles after each round. A round ends when all former
+ * members have been tried, or after this many attempts.
  */
 const ROUND = 32;
 /** Initial delay between attempts to contact former members, in milliseconds. */

@@ -243,8 +243,8 @@ export class ContainerdEngine implements ContainerEngine {
           }
           throw error;
         });
-        // The status `no-task` is also reported if the task exists but its shim does not respond. Such a task
-        // may be paused, so it must be resumed too.
+        // A container also gets the status `no-task` if its task exists but containerd's shim does not
+        // respond. That task may be paused, so try to resume it as if it had the status `paused`.
         const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
         if (status === "paused" || isSilent) {
           await this.#context.client.tasks.resume({ containerId: id }, { signal });

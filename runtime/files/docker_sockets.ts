@@ -115,8 +115,8 @@ export class DockerSockets implements AsyncDisposable {
   }
 
   /**
-   * Unmounts the socket that an earlier, restarted agent has mounted over the container's original socket, if
-   * there is one.
+   * After a restart, an agent mounts a new Docker socket over the one with which a container was started.
+   * Unmounts and deletes that replacement socket, if there is one.
    */
   async #removeReplacement(id: string): Promise<void> {
     const mounts = readMountTable().filter(({ path }) => path.endsWith(`/sockets/${id}/first`));

@@ -13,7 +13,7 @@ export class NextDeadline {
     return this.#atMs ??= this.#find();
   }
 
-  /** Invalidates the cache after a change of any deadline. */
+  /** Discards the cached earliest deadline. Call it whenever a deadline changes. */
   changed(): void {
     this.#atMs = undefined;
   }

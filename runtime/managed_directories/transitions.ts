@@ -98,8 +98,9 @@ export class ManagedDirectoryTransitions {
   }
 
   /**
-   * Removes a managed directory's mounts and root's consent, without copying the current files back;
-   * `PlainCopy` does that. Idempotent, and needs no free space.
+   * Ends the management of a directory: unmounts its volume from the host path, and deletes the record of
+   * root's consent. Does not copy the volume's files to the host path; `PlainCopy` does that. Idempotent, and
+   * needs no free space.
    */
   async end(id: string, remains: Remains): Promise<void> {
     const { store } = this.#mounts;

@@ -234,8 +234,8 @@ export class FileSystem {
   }
 
   /**
-   * Returns the space that the files use, in bytes. Unlike {@linkcode level}, this does not depend on a
-   * {@linkcode limit}. The file system must be mounted.
+   * Returns the space that the files use, in bytes. The result is not affected by a size limit set with
+   * {@linkcode limit}, whereas that of {@linkcode level} is. The file system must be mounted.
    */
   async usedBytes(): Promise<number> {
     const { blocks, bfree, bsize } = await statfs(this.#root);

@@ -89,7 +89,7 @@ const SPARE_ADDRESSES = 9;
 const NO_LINK = { address: "", gateway: "127.0.0.1" };
 
 export interface ContainerNetworksOptions {
-  /** Directory for leases and CNI results. */
+  /** Directory for the containers' IP address leases, and for the results of the CNI plugins. */
   dataDir: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;

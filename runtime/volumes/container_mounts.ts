@@ -262,8 +262,8 @@ async function resolveMount(
       ]);
     }
     case "bind": {
-      // A bind mount of the host's /dev does not get `nodev`. The container's cgroup decides which devices it
-      // can open.
+      // Omit the flag `nodev` for a bind mount of the host's /dev, so that its device files work. The
+      // container's cgroup still decides which devices it can open.
       const flags = kernelDirectory(mount.source) === "/dev" ? ["nosuid"] : FLAGS;
       return specMount("bind", mount.source, ["rbind", mount.propagation ?? "rprivate", ...flags]);
     }

@@ -279,7 +279,8 @@ export class LiveCopy implements StagedCopy {
       signal,
     });
     await this.#rsync([], { paths: directories.map((path) => path || "."), signal });
-    // Copy the root directory's modification time with `touch`, because rsync would visit all its entries.
+    // Copy the top directory's modification time with `touch`. Doing that with rsync would be slow, because
+    // rsync would visit all entries of the directory.
     await this.#run(["touch", `--reference=${inside}`, target], { signal });
     return { trees: copied, directories: [...new Set(["", ...directories, ...copied.map(parentOf)])] };
   }

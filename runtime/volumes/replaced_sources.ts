@@ -161,7 +161,10 @@ function rootOf(path: string, mount: HostMount): string {
   return posix.join(mount.root, posix.relative(mount.path, path));
 }
 
-/** Reverses {@linkcode rootOf}. */
+/**
+ * Translates a path within a file system to the path at which it appears in a mount of that file system. This
+ * is the reverse of {@linkcode rootOf}.
+ */
 function pathOf(root: string, mount: HostMount): string {
   return posix.join(mount.path, posix.relative(mount.root, root));
 }

@@ -384,7 +384,8 @@ export class SerfMember implements AsyncDisposable {
       case "keyring":
         return;
     }
-    // All other kinds are member events, such as `member-failed`.
+    // The remaining kinds of events, such as `member-failed`, change the membership. Clear the cached member
+    // lists.
     this.#members = this.#participants = undefined;
     for (const listener of this.#listeners) {
       listener.members?.();

@@ -127,8 +127,8 @@ export function lossPeerService(
   return {
     probe: (request) => probeNode(options, request),
     async restoreAbandoned(request, context) {
-      // Fetch the caller's cluster records first. The caller has just given the volume a new set of voters,
-      // and this node can learn about them only from those records.
+      // Fetch the caller's cluster records first. The caller has just changed which nodes vote on the
+      // volume's replicated state, and only those records tell this node about the change.
       await options.recordSync.catchUpAll(callerOf(context).nodeId);
       await restoreAbandoned(options, request, context.signal);
       return {};

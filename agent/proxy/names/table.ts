@@ -12,8 +12,8 @@ export interface NameTable {
   /** The virtual addresses of the private networks (`directory`) that currently route to no container. */
   idle: readonly string[];
   /**
-   * Whether an update of `directory` is about to follow. Queries for names that the update may add or
-   * activate wait for the update.
+   * Whether the private networks in `directory` are about to be updated. DNS queries for names that the
+   * update may add or activate wait until it has arrived.
    */
   isUpdating: boolean;
   /** Subnets of the workloads of all nodes, IPv4 CIDR. */
@@ -51,8 +51,8 @@ export interface NameClient {
 export interface DirectoryState {
   selfId: string;
   /**
-   * Members of the networks that this node's containers belong to. Each instance address is either validated
-   * or empty.
+   * The workloads in the private networks that this node's containers belong to. The address of each instance
+   * has been validated, and is empty if it was invalid.
    */
   members: readonly NetworkMember[];
   /** Network of the virtual addresses, as an IPv4 CIDR. If absent, the default network applies. */

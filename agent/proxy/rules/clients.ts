@@ -81,8 +81,8 @@ export class Clients {
     fields: ReadonlyMap<string, string>,
     peer: { address: string; host?: string; hostPort: number },
   ): PossibleClient[] {
-    // A request from this node's own address never comes from a workload, because local workloads connect
-    // from their container addresses.
+    // Detect a request from this node's own address. Such a request comes from a program on the host, not
+    // from a workload, because local workloads connect from their container addresses.
     const isLocal = this.#own.has(canonical(peer.address)) ||
       peer.host === formatHostPort({ host: peer.address, port: peer.hostPort });
     const direct = isLocal ? { address: peer.address, subnets: [] } : this.#at(peer.address);

@@ -229,8 +229,9 @@ export class ProxyWorker {
     const { upstreams, workloads } = this.#context;
     const used = Array.from(this.#upstreams.keys(), (text): Upstream => JSON.parse(text));
     const addresses = used.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
-    // `workloads.retain` must run before `upstreams.retain`, which relies on it to detect addresses that now
-    // belong to a different workload.
+    // Drop the state of workloads and upstream connections that are no longer used. Do the workloads first,
+    // because `upstreams.retain` reads their state to detect addresses that now belong to a different
+    // workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
     upstreams.retain(used);
   }

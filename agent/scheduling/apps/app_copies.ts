@@ -165,7 +165,8 @@ export class AppCopies {
   }
 
   /**
-   * Returns a warning for each disk image that gains a second writer and must therefore be remounted; see
+   * Returns a warning for each volume that gets a second writing container in this revision. Its disk image
+   * must then be remounted with data journaling, which may restart its services. See
    * `Conversions.remountIfShared`.
    */
   #newlyShared(revision: AppRevision, before: AppRevision | undefined): string[] {

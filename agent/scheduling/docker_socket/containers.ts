@@ -67,7 +67,10 @@ export interface ContainersOptions {
  */
 export class Containers {
   readonly #options: ContainersOptions;
-  /** Cache by application, because decoding all revisions at every poll would be slow. */
+  /**
+   * Cache of the container descriptions, by application name. Decoding all revisions at every poll would be
+   * slow.
+   */
   readonly #described = new Map<string, Description[]>();
   /** The port that each owner's image exposes. It is remembered while the owner's container is being replaced. */
   #imagePorts = new Map<string, number>();

@@ -237,9 +237,9 @@ export class LocalNode {
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
     this.#checkCounts(options);
-    // `isReturning` means that the workload is restarted here after a failed move or update. Refuse that
-    // while another move of the workload to this node is in progress, because that move may be about to
-    // return the volumes to its source node.
+    // Refuse to restart a workload here after a failed move or update (`isReturning`) while another move of
+    // that workload to this node is in progress. That move may be about to hand the volumes back to its
+    // source node.
     const isMoving = this.#starting.keys().some(({ id, dataFrom }) =>
       id === options.id && dataFrom !== undefined
     );

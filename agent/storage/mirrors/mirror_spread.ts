@@ -41,7 +41,10 @@ export class MirrorSpread {
     return this.#adding.get(volumeId);
   }
 
-  /** Counts a mirror that is being created on a node as existing, until the result is disposed. */
+  /**
+   * Notes that a mirror of a volume is being created on a node, so that the choice of nodes for other mirrors
+   * takes it into account. The note lasts until the result is disposed.
+   */
   expect(volumeId: string, nodeId: string): Disposable {
     this.#adding.set(volumeId, nodeId);
     return { [Symbol.dispose]: () => void this.#adding.delete(volumeId) };

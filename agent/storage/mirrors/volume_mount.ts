@@ -527,8 +527,9 @@ export class VolumeMount {
     const minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
     if (await this.#hasUnrecordedError()) await this.#recordError();
-    // With `min_copies`, a required mirror cannot be dropped later. So use mirrors behind lossy links only as
-    // a last resort.
+    // Find the nodes whose network links lose packets, and avoid their mirrors in the first attempt to mount.
+    // A mirror that is needed for `min_copies` cannot be dropped later, so a bad link to it would block the
+    // volume's writes.
     const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
     await this.#run(
       mount(this.primary, {

@@ -188,9 +188,9 @@ export class HomeNodeRecords {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
       if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
-      // If several nodes claim to be the home node, the claim with the highest rank wins. The rank is
-      // normally the time of the claim. Rank the new claim above any that are dated in the future, so that a
-      // node whose clock was far ahead does not stay the home node forever.
+      // If several nodes claim to be the application's home node, the claim with the highest rank wins. The
+      // rank is normally the time of the claim. If another claim's rank lies in the future, choose an even
+      // higher one. Otherwise a node whose clock was far ahead would stay the home node.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
       return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
     });

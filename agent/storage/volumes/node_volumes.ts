@@ -458,8 +458,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * If a local volume backs a managed directory that is empty, releases that directory so that the volume can
-   * be removed. Throws `unavailable` if no majority of the nodes that vote on the volume's state responds.
+   * If a local volume is mounted at a managed directory and is empty, turns that directory back into an
+   * ordinary one, so that the volume can be removed. Throws `unavailable` if no majority of the nodes that
+   * vote on the volume's state responds.
    */
   async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;

@@ -39,8 +39,8 @@ export async function resumeVm(
   if (loss !== undefined) {
     log.warn("a suspended virtual machine has lost its memory, booting it", { id, reason: loss });
     workload.setLastSleep(lastSleep.lost(loss));
-    // Stop the microVM gracefully rather than killing it. The resume may have been refused only because a
-    // secret has changed, and then the guest is intact and can handle the stop signal.
+    // Stop the microVM with its grace period instead of killing it. Resuming may have been refused only
+    // because a secret has changed. The guest is then intact, and can shut down cleanly.
     await engine.end(id, { graceMs: workload.spec.stopGraceMs, signal: options.signal });
     return false;
   }

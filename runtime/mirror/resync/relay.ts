@@ -245,7 +245,8 @@ export class Relay {
 export function unmountedChannels(context: CopyContext, image: Image): OpenChannel {
   return async (link, { direction, signal }) => {
     await using stack = new AsyncDisposableStack();
-    // Open the image now, because fsync reports only errors that occur after the open.
+    // Open the disk image before the copying begins. The final fsync on this descriptor reports only the
+    // write errors that occur after it was opened.
     const file = stack.use(await Deno.open(image.path));
     const sizeBytes = await image.sizeBytes();
     const relay = new Relay(context, { link, direction, signal, patienceMs: CALL_TIMEOUT_MS });

@@ -257,9 +257,9 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
       sport: port || undefined,
       dport: CLIENT_PORT,
     }),
-    // For a connection to a published port, also test a later packet from the client. The first packet is
-    // detoured through a veth pair on the host, so the firewall sees it arrive on that interface. Later
-    // packets are forwarded directly from the client's interface, and can match other rules.
+    // For a connection to a published port, simulate a later packet from the client as well as the first one,
+    // because they can match different firewall rules. The first packet is detoured through a veth pair, and
+    // so arrives on that interface. Later packets are forwarded directly from the client's interface.
     ...client.replyVia === undefined ? [] : passing({ ...client, via: client.replyVia }, server, {
       state: "established",
       sport: CLIENT_PORT,

@@ -47,7 +47,10 @@ export interface ProbeSettings {
   netnsPath?: string;
   /** How long to wait for an answer, in milliseconds; {@linkcode ANSWER_MS} by default. */
   timeoutMs?: number;
-  /** Whether to keep trying after a refusal or a missing route, for a port that is known to be open. */
+  /**
+   * Whether to keep probing after the port has refused the probe, or after there was no route to it. Set this
+   * for a port that is known to be open.
+   */
   insists?: boolean;
   signal?: AbortSignal;
 }

@@ -583,7 +583,10 @@ export class ClusterCore {
     return this.#context.tombstones.serialise();
   }
 
-  /** Returns the ids of the nodes that count toward a majority; see {@linkcode CoreContext.electorate}. */
+  /**
+   * Returns the ids of the nodes that count toward a majority: the local node, and all members that have not
+   * left. See {@linkcode CoreContext.electorate}.
+   */
   electorate(): string[] {
     return this.#context.electorate();
   }

@@ -333,8 +333,8 @@ export class AddressCore {
 }
 
 /**
- * Returns the lifetime of the address assignment, in seconds. This is how long the owner's machine keeps the
- * address if the agent stops renewing it.
+ * Returns the lifetime with which the floating address is assigned to its owner's network interface, in
+ * seconds. The kernel removes the address after this time unless the agent renews it.
  */
 function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: ElectionInputs): number {
   if (hasSuccessor) return ballot.isRestarting ? RESTART_S + LIFETIME_S : LIFETIME_S;
@@ -368,8 +368,8 @@ function hasMemberAnswered(others: ElectionInputs["others"], answers: readonly s
 }
 
 /**
- * Reports whether only poor connectivity keeps this node from owning the floating address. That is the case
- * if the current owner is otherwise less suitable than this node, but has better connectivity.
+ * Reports whether this node would own the floating address if it had better connectivity. That is so if the
+ * current owner is less suitable than this node in other respects, but has better connectivity.
  */
 function isPassedOver(reach: Reach, { fitness, others }: ElectionInputs): boolean {
   const holder = holderAmong(others);

@@ -48,7 +48,7 @@ export class Scene implements Snapshot {
     return { alive: count("live"), known: count("live", "unreachable") };
   }
 
-  /** Changes the descriptions of some nodes. */
+  /** Overwrites properties of the given nodes in this test cluster. */
   set(
     ids: readonly string[],
     { probe, ...info }: Partial<Omit<NodeInfo, "probe">> & { probe?: Partial<NodeInfo["probe"]> },

@@ -94,7 +94,10 @@ export function absenceOf(instance: ListedInstance | undefined): string | undefi
 export class RestartWatch {
   readonly #options: { generation: bigint; takesOver?: boolean; beganMs: number };
   #firstRestarts: number | undefined;
-  /** The generation of the replica that is serving, and since when it has been serving. */
+  /**
+   * The instance number (generation) of the replica's instance that is serving, and since when it has been
+   * serving.
+   */
   #serving: { generation: bigint; sinceMs: number } | undefined;
 
   /**

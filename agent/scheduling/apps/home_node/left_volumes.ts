@@ -217,8 +217,8 @@ export class LeftVolumes {
   }
 
   /**
-   * Returns whether a workload on the volume's primary mounts the volume, or is one of the replicas that
-   * `slotIds` identifies. If that node is unreachable, stopped workloads do not count.
+   * Returns whether a volume is in use on its primary node. It is if a workload there mounts it, or if one of
+   * the replicas in `slotIds` is there. If that node is unreachable, stopped workloads do not count.
    */
   #isUsed({ name, holder }: Register, slotIds: readonly string[]): boolean {
     const { core } = this.options;

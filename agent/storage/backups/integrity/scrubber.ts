@@ -54,8 +54,8 @@ interface Memory {
    */
   fullReadingMs?: number;
   /**
-   * Whether a backup has run since the repository's last repair. Such a backup may have made damaged backups
-   * usable again, by storing their missing data anew.
+   * Whether a backup has run since the repository's last repair. A new backup stores missing data again,
+   * which can make older, damaged backups usable again.
    */
   isSettled?: boolean;
 }

@@ -87,9 +87,9 @@ export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): nu
 }
 
 /**
- * Returns this node's response, as a voter, when the node `primary` renews its leases on volumes. For each
- * leased volume of that node, the response has a string that identifies the current version of the volume's
- * replicated state. Volumes with a pending change are left out.
+ * Returns this node's response when the node `primary` asks it to confirm that node's leases on volumes. The
+ * response has one string per leased volume, which identifies the version of the volume's replicated state
+ * that this node knows. Volumes with a pending change are left out.
  */
 export function confirmedStamps(votes: readonly Vote[], primary: string): string[] {
   return votes.filter(({ chosen, accepted }) =>

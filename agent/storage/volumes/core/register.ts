@@ -270,8 +270,8 @@ export interface Ballot {
 }
 
 /**
- * What a voting node stores about a volume's replicated state, as a Paxos acceptor. It is also that node's
- * response to every request.
+ * What a node stores as a voter (a Paxos acceptor) on a volume's replicated state. The voter also sends this
+ * object as its response to every Paxos request.
  */
 export interface Vote {
   /**

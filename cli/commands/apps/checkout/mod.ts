@@ -57,8 +57,9 @@ export async function checkout(
   const root = new RootAccess(options.dataDir, application);
   const isNewHomeNode = home !== undefined && known.folders?.home !== undefined;
   if (isNewHomeNode) requireClosedDirectory(home.folder, { root, action });
-  // Fetch the project files that the cluster has stored. Skip that when moving a removed application to a new
-  // home node: its managed directories still exist, but its stored project files do not.
+  // Fetch the project's files from the cluster, unless this checkout gives a new home node to an application
+  // that is no longer deployed. The cluster then has only the application's managed directories, and no
+  // project files.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;

@@ -120,7 +120,7 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOldDirectoriesBack(); // At this point, this call only withdraws root's consent for directories that no deployment has converted to volumes.
+  await root.putOldDirectoriesBack(); // No old directory is left to put back at this point. The call only withdraws root's consent to converting directories that were never converted to volumes.
   await api.client(CoverService).settle({ application });
 }
 
