@@ -54,7 +54,9 @@ export interface ApiListenerOptions {
   maxConnections?: number;
   /** Timeout for receiving a request's head, in milliseconds. Defaults to {@linkcode HEAD_TIMEOUT_MS}. */
   headTimeoutMs?: number;
-  /** {@linkcode IDLE_TIMEOUT_MS} by default. */
+  /**
+   * Time after which an idle connection is closed, in milliseconds; {@linkcode IDLE_TIMEOUT_MS} by default.
+   */
   idleTimeoutMs?: number;
   /** Called for each connection that is refused or evicted at the limit. */
   onRefused?: () => void;

@@ -231,8 +231,10 @@ const FILES_PER_SLOT = 3;
 const FILES_PER_HOP_OPENING = 16;
 
 /**
- * Returns the limits of a single worker, given the number of workers and the process's limit on open files.
- * The pools must fill up before the file descriptors run out, because only the pools are shared fairly.
+ * Returns the limits of a single proxy worker, given the number of workers and the process's limit on open
+ * files. The connection limits are set so that they are reached before the file descriptors run out. At a
+ * connection limit the proxy shares the capacity fairly among clients, which it cannot do once descriptors
+ * are exhausted.
  */
 export function workerLimits(
   limits: ProxyLimits,

@@ -79,7 +79,7 @@ export class WorkloadNames {
     try {
       if (!this.#names.has(id)) await this.read();
     } catch {
-      // Fall back to the id.
+      // If the names cannot be fetched, the id is returned below.
     }
     return this.#names.get(id) || id;
   }

@@ -193,7 +193,7 @@ export class Leftovers implements AsyncDisposable {
       this.#options.log.info("cleaned up after removed containers", { ...report });
       return false;
     } catch (error) {
-      // `collect` has already logged all failures.
+      // Do not log the error here, because `collect` has already logged it.
       return error instanceof RuntimeError && error.code === "unavailable";
     }
   }

@@ -74,10 +74,9 @@ export function checkUserNamespace(
 }
 
 /**
- * Adapts the spec, mounts and pipes of a container's task to three things: the user namespace that owns the
- * container's network, the host directories that the container mounts, and the container's virtual machine.
- * If none of these applies, only the mount flags of {@linkcode TaskNamespace.rootfs} are added. Must not be
- * disposed before the task is created.
+ * Adapts the spec, mounts and pipes of a container's task to its environment: a user namespace, mounted host
+ * directories, or a virtual machine. If the container has none of these, only the mount flags of {@linkcode
+ * TaskNamespace.rootfs} are added. Do not dispose of this object before the task is created.
  */
 export class TaskNamespace implements AsyncDisposable {
   readonly #context: Pick<EngineContext, "userNamespaces" | "folders" | "vms" | "log">;

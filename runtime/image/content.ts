@@ -141,8 +141,8 @@ async function writeFile(options: IngestOptions): Promise<void> {
   const path = await ingestFile(client, ref);
   if (path === undefined) return;
   using file = await Deno.open(path, { write: true });
-  // The lock excludes other pulls that write the same file. If one of them has already committed the blob, containerd has renamed
-  // the file, and nothing more may be written to it.
+  // Lock the file against other pulls of the same blob. If one of them has already committed the blob,
+  // containerd has renamed the file, and the check below keeps this pull from writing to it.
   if (!await file.tryLock(true)) {
     throw new RuntimeError("unavailable", `Cannot store content "${digest || ref}": its file is locked`);
   }

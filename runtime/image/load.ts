@@ -352,7 +352,8 @@ function archivedName({ annotations = {} }: Descriptor): ArchivedName | undefine
   if (reference) return { references: [reference] };
   const name = annotations["org.opencontainers.image.ref.name"];
   if (!name) return undefined;
-  // podman and buildah write references to this annotation; skopeo, umoci and BuildKit write tags.
+  // The annotation can be a full image reference, as podman and buildah write it, or only a tag, as skopeo,
+  // umoci and BuildKit write it.
   return /[:/]/.test(name) ? { references: [name] } : { references: [], tag: name };
 }
 

@@ -132,8 +132,8 @@ export class Daemon {
   }
 
   /**
-   * Like {@linkcode start}, but for any program that signals readiness by writing to the file `ready` in its
-   * working directory.
+   * Starts an arbitrary program as this daemon, and waits until it is ready. The program must signal
+   * readiness by writing to the file `ready` in its working directory. To start QEMU, use {@linkcode start}.
    */
   async startProgram(command: readonly string[], { signal, ...how }: StartOptions = {}): Promise<void> {
     await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });

@@ -87,7 +87,10 @@ export class Routing {
     return result;
   }
 
-  /** Disables the forwarding that an agent has enabled. Call this before the nft chain is removed. */
+  /**
+   * Disables IP forwarding on the interfaces on which an agent has enabled it. Call this before removing the
+   * nft chain that blocks routing for other machines.
+   */
   async disable(): Promise<void> {
     const routed = await this.#routed();
     const { on } = await this.#list();

@@ -137,8 +137,8 @@ export class ContainerMounts {
       return { destination: mount.target, type: "bind", source, options, isOfImage: true };
     }
     if (mount.type === "share") {
-      // Use `bind` and not `rbind`. The engine treats every mount with `rbind` as a volume or host path,
-      // whose source it must open and check; see `isDirectoryMount`.
+      // Mount the network share with `bind` and not `rbind`. The engine takes any mount with `rbind` for a
+      // volume or host path, and would open and check its source; see `isDirectoryMount`.
       const options = ["bind", "rprivate", ...FLAGS, ...mount.isReadOnly ? ["ro"] : []];
       return { destination: mount.target, type: "bind", source: request.sharePath!(mount), options };
     }

@@ -19,7 +19,7 @@ export const ECHO = 0x45;
  * frames.
  */
 export const FULL_SIZES: readonly number[] = [1_420, 1_500];
-/** Sizes of messages that are small enough for any link, in bytes. */
+/** Sizes of the echo test's messages that are small enough to pass any network link, in bytes. */
 export const SMALL_SIZES: readonly number[] = [1];
 /** Maximum amount of data that is echoed on one connection, in bytes. */
 export const MAX_ECHO_BYTES = 3_000;

@@ -116,8 +116,8 @@ export class Purge {
       await this.#options.schedules.remove(id);
     }
     const externalVolumes = apps.store.folders(application).claims?.externalVolumes ?? [];
-    // Find the jobs by their requests, because an interrupted purge may have already deleted a job's
-    // schedule.
+    // Find the application's scheduled jobs by their spawn requests rather than through their schedules. An
+    // interrupted purge may already have deleted the schedules.
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
       if (!request?.job?.scheduleId || !isScheduleOf(request, { application, externalVolumes })) continue;
       await this.#attempt(() => apps.calls.stopReplica(id, { by }));

@@ -80,8 +80,9 @@ export class CertificateFiles implements Disposable {
       const pair = await read(this.options);
       if (this.#timer === undefined) return;
       const isNew = pair.cert !== this.#pair.cert || pair.key !== this.#pair.key;
-      // Validate the certificate and key if they differ from those in use. Rejected files are thus validated
-      // again in each poll, because the error may have been temporary, such as a lack of file descriptors.
+      // Validate the certificate and key whenever they differ from those in use. So files that were rejected
+      // are validated again at each poll. That is intended, because the error may have been temporary, such
+      // as a lack of file descriptors.
       if (isNew) check(pair, this.options);
       this.#refusal = "";
       if (!isNew) return;

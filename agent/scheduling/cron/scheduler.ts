@@ -221,9 +221,9 @@ export class Scheduler implements Disposable {
    */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
     const { core, nodeId: selfId } = this.#options;
-    // If the record says that this node is starting a run, its agent must have restarted in the middle of
-    // that. Otherwise this code would not be running, because the agent handles only one run of a schedule at
-    // a time.
+    // If the record says that this very node is starting a run, an earlier agent process must have written it
+    // and then died. The current process handles one run of a schedule at a time, so it cannot be starting a
+    // run now.
     return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
   }
 

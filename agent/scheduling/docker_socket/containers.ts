@@ -20,7 +20,9 @@ interface Description {
   name: string;
   /** Name with which the container's logs are read: `APP/SERVICE.N`, or the id of a standalone workload. */
   logName: string;
-  /** See `NetworkMember.owner`. */
+  /**
+   * Identifies the service or standalone workload that the container belongs to; see `NetworkMember.owner`.
+   */
   owner: string;
   slot: number;
   /** Id of the workload that the revision has assigned to this replica number. */

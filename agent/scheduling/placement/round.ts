@@ -357,7 +357,7 @@ export class Round {
     // hang, which must not keep the workload from starting on another node.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
-      untilAborted(own, patience.signal).catch(() => {}), // A timeout only ends the wait for this node's own offer to run the workload. That promise (`own`) never rejects, so no other error is hidden here.
+      untilAborted(own, patience.signal).catch(() => {}), // If this node's own answer (`own`) takes too long, continue without it. That promise never rejects, so this `catch` hides only the timeout.
       askForOffers(membership, this.#question, {
         members,
         timeoutMs,

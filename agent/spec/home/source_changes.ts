@@ -24,8 +24,9 @@ export function withSource(mount: Mount, changes: readonly SourceChange[]): Moun
 }
 
 /**
- * Whether a change of a mount's source applies to `mount`. The read-only flag must match too, so that an
- * earlier revision's writable mount does not get a new source that root has allowed only read-only.
+ * Whether a requested change of a mount's source applies to `mount`. The target, the old source and the
+ * read-only flag must all match. Without the last condition, a writable mount of an earlier revision could
+ * get a source that root has allowed only for reading.
  */
 function isChangedBy(mount: Mount, { mount: old }: SourceChange): boolean {
   return mount.target === old!.target && mount.readOnly === old!.readOnly &&

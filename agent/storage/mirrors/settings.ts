@@ -382,8 +382,8 @@ export class SettingsManager {
   }
 
   /**
-   * Returns the mirror settings and minimums that a request changes, by volume name. Throws `precondition` if
-   * the changes are not possible.
+   * Returns the mirror settings and the minimum numbers of copies that a request changes, by volume name.
+   * Throws `precondition` if the changes are not possible.
    */
   async #changesFor(
     { mounts, copies, minCopies, filling }: MirrorRequest,

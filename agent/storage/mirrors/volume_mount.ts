@@ -491,8 +491,8 @@ export class VolumeMount {
   }
 
   /**
-   * Throws `unavailable` if `update` would drop the volume's last in-sync mirrors, unless other nodes have
-   * confirmed that the mirrors are at fault rather than this node.
+   * Throws `unavailable` if `update` would drop the volume's last in-sync mirrors without permission. Other
+   * nodes must first confirm that the mirrors are at fault, and not this node's own network.
    */
   async #requireCleared(update: Update): Promise<void> {
     if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;

@@ -153,7 +153,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the member that has a managed directory for one of these volumes, or undefined if there is none.
+   * Returns the cluster member on which one of these volumes is mounted at a host path (a managed directory).
+   * Returns undefined if there is none.
    */
   ofVolumes(names: readonly string[]): ManagingNode | undefined {
     return this.all().find((home) =>

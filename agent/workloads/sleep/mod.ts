@@ -479,7 +479,11 @@ export class Sleeper implements WorkloadSleeper {
     await this.#context.resume(workload);
   }
 
-  /** Resumes a workload after {@linkcode PREPARE_AGAIN_MS}: starts it or, on a full node, prepares its next start again. */
+  /**
+   * Schedules a retry after the next start of a sleeping workload could not be prepared. After {@linkcode
+   * PREPARE_AGAIN_MS}, the workload is started or, if the node lacks the capacity, its start is prepared
+   * again.
+   */
   #resumeLater(workload: Workload, error: unknown): void {
     const { closing, queue, ledger, options: { log, nowMs, setTimer } } = this.#context;
     if (closing.signal.aborted || workload.abort.signal.aborted) return;

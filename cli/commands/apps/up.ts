@@ -29,7 +29,8 @@ export async function up(
     const deployment = await deploymentOf(loaded, { options, journal, dockerShares, io: journal.output.io });
     const docker = await migration?.inspectDocker(deployment);
 
-    // 2. Plan, and 3. ask. Neither step changes the application.
+    // Steps 2 and 3 of a deployment: plan it, and ask the user for confirmation. Neither step changes the
+    // application.
     const planned = await plan(deployment, docker);
     await ask([planned], deployment);
     if (deployment.isDryRun) return await dryRun(planned);
@@ -37,7 +38,7 @@ export async function up(
     await using _dockerBlock = await docker?.blockProject();
     await using execution = new Execution([planned], { journal });
     const code = await execution.runOrRollBack(async ([attempt]) => {
-      // 4. Prepare images and data, 5. deploy, and 6. follow the rollout.
+      // Steps 4 to 6 of a deployment: prepare the images and data, deploy, and follow the rollout.
       await prepareImagesAndData(execution);
       const rollout = deploy(attempt);
       return await follow(rollout, attempt);

@@ -66,9 +66,10 @@ async function copyDifferences(
   const { extents, comparedBytes } = options.onlyIfEqual
     ? await requireEqual(link.peer, options)
     : await findDifferences(link.peer, { ...options, isReceiving });
-  // Connect to the mirror only after the comparison, but with the TLS key from before it. The connection then
-  // fails if the mirror's node has restarted in between. That is intended: its disk could have been restored
-  // from a snapshot, which would make the comparison invalid.
+  // Connect to the mirror only now, but use the TLS key that it issued before its data was compared. If the
+  // mirror's node has restarted in between, the key is no longer valid and the connection fails. That is
+  // intended: the node's disk could have been restored from a snapshot, which would invalidate the
+  // comparison.
   await using channel = await options.openChannel(link, options);
   if (options.isOutdated && stamp !== undefined && extents.data.length + extents.holes.length > 0) {
     await channel.setStamp(incompleteStamp(crypto.randomUUID()));

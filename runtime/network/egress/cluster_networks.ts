@@ -51,7 +51,10 @@ export function setElements(networks: readonly string[]): string[] {
   return kept.map(({ cidr }) => cidr);
 }
 
-/** Returns the elements of the sets `cluster_networks` and `cluster_networks6`. */
+/**
+ * Splits the public networks of the cluster's machines into IPv4 and IPv6, as the elements of the nft sets
+ * `cluster_networks` and `cluster_networks6`.
+ */
 export function clusterNetworkSets(elements = ALL_NETWORKS): { ipv4: string[]; ipv6: string[] } {
   return {
     ipv4: elements.filter((cidr) => !cidr.includes(":")),

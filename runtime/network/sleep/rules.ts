@@ -101,7 +101,10 @@ export class SleepRules {
     return this.#table.restore();
   }
 
-  /** Adds the missing iptables rules, and returns whether any were missing. */
+  /**
+   * Adds any missing iptables rules that send held packets to the agent's netfilter queue. Returns whether
+   * any were missing.
+   */
   async ensureQueueRules(): Promise<boolean> {
     const counts = await Promise.all(
       this.#families().map(async (family) => {

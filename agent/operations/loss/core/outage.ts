@@ -138,7 +138,8 @@ function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
  * is down. They may be running on that node, so they wait for it.
  */
 function missingWriters(workloads: readonly WorkloadInfo[], down: readonly NodeInfo[]) {
-  // A node's version is part of the same published state as its workloads.
+  // Find a down node whose workloads are unknown. Its version is empty in that case, because a node publishes
+  // its version together with its workloads.
   const unknown = down.find(({ version }) => version === "");
   if (unknown === undefined) return [];
   return workloads.filter(({ nodeId, request }) =>

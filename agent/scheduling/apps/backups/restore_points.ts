@@ -39,7 +39,8 @@ export interface AppRestorePoint {
    */
   volumes: { id: string; name: string }[];
   /**
-   * Ids of other volumes that were backed up at the same time, but are not in the application's inventory.
+   * Ids of volumes that were backed up together with this restore point, but are not known to belong to the
+   * application now.
    */
   missingIds: string[];
   /** Names of the nodes that store the backups. */

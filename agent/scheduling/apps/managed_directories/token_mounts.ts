@@ -137,9 +137,9 @@ export function checkEntry(
   const folders = store.folders(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
-  // A client with an API token may access a container only if the token could have created the same mounts.
-  // Check the mounts that are not in root's latest deployment of the application. They can come from a job
-  // that root ran, or from an older deployment.
+  // A client with an API token may access a container only if that token would be allowed to create the
+  // container's mounts. Mounts from root's latest deployment of the application have already been checked
+  // above. Check the remaining ones, which can come from a job that root ran, or from an older deployment.
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );

@@ -37,9 +37,9 @@ export function hasRepeatedError({ mirroring }: Register): boolean {
 }
 
 /**
- * Returns whether a volume's replicated state already records a file system error, with all mirrors still
- * marked as possibly different because of the damage. The error flag in the ext4 superblock is replicated to
- * the mirrors too. If this returns true, that flag must not be counted as a new error.
+ * Returns whether the file system error that a volume's ext4 superblock reports has already been recorded in
+ * the volume's replicated state, so that it must not be counted again. This is the case if the state has the
+ * error flag, or if it has counted an error and still marks all mirrors as possibly different because of it.
  */
 export function isErrorOnRecord(value: Register): boolean {
   const { hasError = false, errorCount = 0 } = value.mirroring!;

@@ -75,8 +75,9 @@ export async function planManagedDirectories(
 }
 
 /**
- * Makes the services mount the volumes of the managed directories, and adds the new directories to the
- * application for the agent.
+ * Updates an application for its planned managed directories. Replaces the services' bind mounts of these
+ * directories with mounts of their volumes, and lists the new directories in the request that goes to the
+ * agent.
  */
 export function applyManagedDirectoryPlan(
   application: Application,

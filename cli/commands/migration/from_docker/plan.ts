@@ -66,7 +66,10 @@ export function planText(plan: MigrationPlan): string {
   ]);
 }
 
-/** Returns the lines of the migration's confirmation prompt that may be the same for several projects. */
+/**
+ * Returns the lines of a migration's confirmation prompt about images and host names. If several projects are
+ * migrated together, these lines may be the same for all of them.
+ */
 export function commonLines({ images, otherVersions }: MigrationPlan): string[] {
   return [
     ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>

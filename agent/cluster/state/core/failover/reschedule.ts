@@ -386,7 +386,10 @@ export class Evacuations {
     this.#view = view;
   }
 
-  /** Returns the replicas of an application that are being evacuated, by workload id. */
+  /**
+   * Returns the replicas of an application that are waiting to be rescheduled from a failed node, by workload
+   * id.
+   */
   replicasOf(application: string): Map<string, Pick<Replica, "service">> {
     const found = new Map<string, Pick<Replica, "service">>();
     for (const [id, { effect: { request: { replica } } }] of this.#pending) {

@@ -164,8 +164,9 @@ export class AgentlessProxies {
   }
 
   /**
-   * Discards the states that peers had relayed for nodes that have since sent their state directly. Also
-   * starts the probes of those nodes' proxies that are due.
+   * Does the periodic work. Discards a node's relayed state, which came through a peer, once the node has
+   * sent its state directly. Also starts the probes that are due, which test the proxies of nodes whose
+   * agents are unreachable.
    */
   tick(): void {
     const { nowMs, table } = this.#context;
