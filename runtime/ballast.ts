@@ -193,8 +193,8 @@ export class Ballast implements AsyncDisposable {
     if (disk.files > 0 && disk.ffree < files) return false;
     if (disk.bavail * disk.bsize >= files * this.#fileBytes) return true;
     if (disk.bfree * disk.bsize < files * this.#fileBytes) return false;
-    // The only free blocks left are those that the file system reserves for a privileged user. Try to
-    // allocate a file, to find out whether this process may use them.
+    // There is enough space only if the blocks that the file system reserves for a privileged user are
+    // counted. Allocate a test file to find out whether this process may use those blocks.
     const probe = `${this.#dir}.probe`;
     try {
       return allocate([probe], files * this.#fileBytes) === 1;

@@ -67,9 +67,9 @@ interface DiskUsageRecord {
   /** Growth of the workload's disk usage per millisecond, between the last two measurements. */
   rate: number;
   /**
-   * The baseline from which the workload's long-term growth is calculated: the disk's free space and the
-   * workload's disk usage. Both are from the last measurement before the free space fell below the reserve
-   * or, if there was none, from the first measurement.
+   * The disk's free space and the workload's disk usage at an earlier time, against which the workload's
+   * long-term growth is measured. That time is the last measurement at which the disk still had enough free
+   * space, or the first measurement if it never had.
    */
   origin?: { free: number; used: number };
   /**
@@ -195,8 +195,9 @@ export class DiskGuard {
       used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));
     const isFilling = this.#isLow && growth > 0 && lost > 0 && isCause && this.#isThreat(rate);
     const blame = isFilling ? Math.min(1, growth / lost) : undefined;
-    // The next measurement of the workload's disk usage is compared with the free space at the start of this
-    // one, not at its end, because this one may have missed data that was written while it ran.
+    // Use the disk's free space from the start of this measurement as the baseline for the next one. A
+    // baseline from its end would be too late, because the measurement may have missed files that were
+    // written while it ran.
     this.#accounts.set(id, { since: measuring, used, rate, origin, blame });
   }
 

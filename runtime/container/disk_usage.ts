@@ -71,8 +71,8 @@ async function layerUsage(context: UsageContext, id: string, signal?: AbortSigna
     const { size, inodes } = await client.snapshots.usage(request, { signal, timeoutMs: NO_TIMEOUT });
     return { bytes: Number(size), inodes: Number(inodes) };
   } catch (error) {
-    // containerd fails to measure a layer if a file disappears during the scan, or if a path is very long.
-    // Fall back to du.
+    // containerd cannot measure a layer if a file disappears during its scan, or if a path is very long. Fall
+    // back to `du` then, but not if the layer is missing or containerd is unreachable.
     const isAbsent = isNotFound(error) || error instanceof RuntimeError && error.code === "unavailable";
     if (isAbsent || signal?.aborted) throw error;
     const [top] = snapshotLayers((await client.snapshots.mounts(request, { signal })).mounts) ?? [];

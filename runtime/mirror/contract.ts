@@ -125,7 +125,7 @@ export interface CopyUsage {
 export interface DeletedSpace {
   /** Space occupied by deleted files, and by the written part of the journal. */
   deletedBytes: number;
-  /** Space occupied by existing files. */
+  /** Space that the volume's files occupy, not counting deleted files. */
   dataBytes: number;
 }
 

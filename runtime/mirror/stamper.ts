@@ -140,8 +140,8 @@ export class Stamper {
     peer: Peer,
     { compare, signal }: { compare: () => Promise<BlockRange[]>; signal: AbortSignal },
   ): Promise<BlockRange[]> {
-    // Throws while the volume is being grown, because its block device may then still be smaller than the
-    // disk image.
+    // Check that the volume's block device has the same size as its disk image. This throws while the volume
+    // is being enlarged.
     await this.#front.requireSize(await this.#image.sizeBytes(), signal);
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), { signal });
     const { stamp: first, pending = [] } = await this.#baseline(peer.id) ?? {};

@@ -237,8 +237,8 @@ function namespacesOf(
     { type: "uts" },
     { type: "mount" },
     ...networkMode?.type === "host" ? [] : [{ type: "network", path: netnsPath }],
-    // With cgroup v1, a cgroup namespace would not hide the container's path, because the controllers'
-    // mounts reveal it.
+    // Use a cgroup namespace only with cgroup v2. With v1 it would be pointless, because the mounts of the
+    // cgroup controllers still reveal the container's cgroup path.
     ...cgroup.mode === "v2" ? [{ type: "cgroup" }] : [],
   ].filter(({ type }) => !hostNamespaces.some((shared) => shared === type));
 }

@@ -119,8 +119,8 @@ export class RequestRecords implements StoredRequests {
   memberIds(): Iterable<string> {
     const { records, enrolled } = this.#options;
     const members = records.list(MEMBER_PREFIX).map(({ key }) => key.slice(MEMBER_PREFIX.length));
-    // Also count the nodes whose workloads' spawn requests are stored. A cluster without join tokens has no
-    // member records, so this is its only evidence of them.
+    // Also count as members the nodes that have stored spawn requests for their workloads. A cluster without
+    // join tokens has no membership records, so its members can be found only this way.
     const writers = [...this.#keys.keys()].filter((nodeId) => this.#recordsOf(nodeId).length > 0);
     return new Set([...members, ...writers].filter((nodeId) => !enrolled.isDenied(nodeId)));
   }

@@ -291,11 +291,11 @@ function withoutDeployment(stored: AppFolders): AppFolders {
 }
 
 /**
- * Returns the fields of an application's record that must survive a purge. They list the volumes that other
- * applications use, the external volumes, and what root still has to delete on a node.
+ * Returns the fields of an application's record that are kept when its data is purged. They list the volumes
+ * that other applications use, the external volumes, and what the root user still has to delete on a node.
  *
- * The returned `claims` omit the names of the volumes that the application has mounted, because a purged
- * application must not count as a user of those volumes.
+ * The result does not say which volumes the application has mounted, because a purged application must not
+ * count as a user of those volumes.
  */
 function describing(
   { volumes: remaining, convertedPaths, docker, calledNode, hasOffsiteTarget }: Inventory,

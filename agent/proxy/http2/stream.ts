@@ -318,7 +318,8 @@ export class Http2Stream implements Watched {
 
   async #discardRequest(): Promise<void> {
     const read = this.#requestBody?.discard(lingerBound(this.#context, this));
-    // A failed read means that the client has reset the stream or disconnected, so there is nothing left to discard.
+    // Wait until the rest of the request body has been discarded. Ignore a read error, which means that the
+    // client has reset the stream or disconnected.
     if (read) await this.#linger(read.catch(() => {}));
   }
 

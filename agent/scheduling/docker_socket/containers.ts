@@ -112,7 +112,8 @@ export class Containers {
       const availability = siblings.length === 0 && awaited.has(owner)
         ? "switching"
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);
-      // Traefik picks any network of a container, so leave out the networks in which it has no address.
+      // Show only the container's networks that the client, such as Traefik, is in too. Traefik picks any of
+      // the listed networks, and the container has an address for it only in those.
       const shared = Object.entries(description.networks).filter(([name]) => client.networks.includes(name));
       const ports = new Set([...description.exposedPorts, this.#imagePorts.get(owner)!]);
       const isPublished = (port: number) =>

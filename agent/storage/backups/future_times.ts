@@ -50,8 +50,9 @@ export interface TimeCorrections {
 }
 
 /**
- * What a node reports if it cannot correct the backup times that lie in the future now. No time is ahead of
- * this maximal clock reading, so the other nodes in the backup correct nothing either.
+ * The reply of a node that cannot correct future-dated backups right now. It claims that its clock shows the
+ * maximum date. No backup is then in the future, so the other nodes in this backup make no corrections
+ * either.
  */
 const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
 

@@ -19,7 +19,10 @@ import { mountedImages } from "../../spec/mounted_images.ts";
 
 /** Number of nodes that keep a spare copy of an image, so that it stays available if a node fails. */
 export const IMAGE_HOLDERS = 3;
-/** How often a node looks for spare images that it must keep, in milliseconds. */
+/**
+ * How often a node checks which container images it must keep ready for a failover of other nodes' workloads,
+ * in milliseconds.
+ */
 export const SPARE_INTERVAL_MS = 3_000;
 /**
  * How often a node checks that it still has each image that it keeps ready for a failover, in milliseconds.

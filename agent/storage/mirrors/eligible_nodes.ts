@@ -192,9 +192,9 @@ export class EligibleNodes {
   }
 
   /**
-   * Returns whether another node would have the capacity to take over a group of workloads that share
-   * volumes. If this node fails, all its groups fail over at once. So the groups with mirrors on that node
-   * share its capacity, in the order of their keys.
+   * Returns whether the node `nodeId` would have enough CPU and memory to take over a group of workloads that
+   * share volumes. If this node fails, all its groups fail over at once. So other groups with mirrors on
+   * `nodeId` compete for its capacity, which is assigned in the order of the groups' keys.
    */
   #hasCapacity(
     group: MirroredGroup,

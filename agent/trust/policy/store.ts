@@ -169,7 +169,8 @@ export class PolicyStore implements AsyncDisposable {
     let bytes: Uint8Array;
     try {
       const { size } = await Deno.stat(file);
-      // If the file grows after this size check, the parser still rejects it.
+      // Reject an oversized policy file before reading it. If the file grows between this check and the read,
+      // the parser rejects it.
       if (size > MAX_POLICY_BYTES) {
         throw new Error(`it has ${size} bytes, the limit is ${MAX_POLICY_BYTES}`);
       }

@@ -33,7 +33,8 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   await applySettings(command, { io, wholeProgram: () => Promise.resolve(backup.parent!) });
   const api = connectApi(command.opts() as unknown as ClientOptions, io);
   try {
-    // Unlike the list of applications, this call also finds an application that is down.
+    // Test whether an application has this name by listing its backups. Listing the applications would miss
+    // one that was taken down.
     await api.client(AppService).listBackups({ application: word });
   } catch (error) {
     // Treat "permission denied" as "no such application". A token that may not see the application cannot

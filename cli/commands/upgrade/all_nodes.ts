@@ -101,7 +101,10 @@ function checkCluster(view: ClusterView): void {
   );
 }
 
-/** Chooses and verifies the file of each node. Each file is read once. */
+/**
+ * Chooses the release file with which to upgrade each node, and verifies its checksum. A file that several
+ * nodes get is read only once.
+ */
 async function withFiles(
   nodes: readonly ReachedNode[],
   { release, sha256 }: { release: Release; sha256?: string },

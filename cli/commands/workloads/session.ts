@@ -83,7 +83,7 @@ export async function runSession(options: SessionOptions): Promise<SessionEnd> {
     const scanner = new DetachScanner(raw ? options.detachKeys : []);
     const pumping = options.stdin ? pumpStdin(io, input, scanner, detach, ended.signal) : Promise.resolve();
     const connected = options.connect(input, ended.signal);
-    // Fails as soon as standard input cannot be read.
+    // Wait for the session's exit code, but throw as soon as reading standard input fails.
     const code = await Promise.race([connected, pumping.then(() => connected)]);
     ended.abort();
     await pumping;

@@ -65,7 +65,8 @@ export function convertToShare(
   { share, template }: { share: Share; template: VmSpawnRequest },
 ): void {
   mount.type = "share";
-  // The server resolves the subpath. On the node, a symbolic link in the subpath could lead out of the share.
+  // Make the subpath a part of the share's address, so that the file server resolves it. If this node
+  // resolved it, a symbolic link in the subpath could lead out of the share.
   mount.source = addressBelow(share.source, mount.subpath);
   mount.subpath = "";
   mount.readOnly ||= share.readOnly;

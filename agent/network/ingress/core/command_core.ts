@@ -27,9 +27,9 @@ export class CommandCore {
   #isPending = false;
   #dueMs = -Infinity;
   /**
-   * When to repeat the `update` call of the `--entry-command` program after this node has become the ingress
-   * node. The previous ingress node may still have had a call running, and the repeat overwrites its effect
-   * once it has certainly ended. Infinity if no repeat is due.
+   * When to call the operator's `--entry-command` program with `update` a second time, after this node has
+   * become the ingress node. A call by the previous ingress node may have finished after the first one and
+   * undone it. Infinity if no second call is due.
    */
   #repeatMs = Infinity;
   /**

@@ -74,7 +74,10 @@ export class IncidentTracker {
     ];
   }
 
-  /** Adjusts the remembered times after the system clock has jumped by `stepMs`. */
+  /**
+   * Shifts the stored times of updates and service stops by `stepMs`, after the system clock has jumped by
+   * that amount.
+   */
   clockStepped(stepMs: number): void {
     for (const memory of this.#subjects.values()) {
       memory.update &&= memory.update.map((each) => shifted(each, stepMs));

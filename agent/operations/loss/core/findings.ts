@@ -403,8 +403,8 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   if (probe === undefined) return found;
   if (probe.refusal !== "") {
     const remedy = `see "hypercore node info" on ${subject}`;
-    // Name this node as the cause of the problem, unless its only fault is a bad network link. Unlike other
-    // faults and a full disk, that does not keep a node from starting containers.
+    // Record this node as the cause of the problem, unless its only fault is a bad network link. A bad link
+    // cannot be why the node refuses new workloads.
     const blamed = conditions?.join() === "network" ? [] : [id];
     const text = `it accepts no new workloads: ${probe.refusal.replace(/^Cannot [^:]+: /, "")}`;
     found.push({ status: "critical", topic: "runtime", subject, text, remedy, blamed });

@@ -377,10 +377,11 @@ function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["vo
 }
 
 /**
- * Returns warnings for a volume that is restored from a backup. One warns if the backup contains data that an
- * earlier restore or failover had replaced. Others name the timestamped copies of the volume among the `live`
- * volumes that are newer than the backup. Such a copy exists, for example, on the node from which the volume
- * had just moved to the lost node.
+ * Returns warnings for a volume that will be restored from a backup after its node was lost.
+ *
+ * One warning applies if the backup contains data that an earlier restore or failover had replaced. Further
+ * warnings name those `live` volumes that are set-aside copies of this volume and may be newer than the
+ * backup. Such a copy remains, for example, on the node that the volume had just left.
  */
 function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeInfo[]): string[] {
   if (movedTo !== undefined) return [];

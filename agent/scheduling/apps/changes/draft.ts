@@ -235,8 +235,9 @@ export class Drafter {
       changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
     );
     const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
-    // Starting a service also starts its stopped dependencies. This does not apply to `up`, or when the
-    // cluster replaces replicas on its own (a repair).
+    // Collect the services that this change starts, together with their dependencies. The list is empty for
+    // `hypercore up`, and when the cluster replaces replicas on its own, because neither starts stopped
+    // dependencies.
     const resumed = isRepair || deployed?.merge !== undefined ? [] : withDependencies(active, started);
     const isUnnamed = (service: string) => !isNamed?.(service);
     this.#options.dataImages.requireNamed(name, {

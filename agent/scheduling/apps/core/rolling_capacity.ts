@@ -75,9 +75,10 @@ export function planRollingCapacity(
 }
 
 /**
- * Like {@linkcode planRollingCapacity}, but keeps each service on its home node, or on the node whose directories
- * are about to be copied into its volumes. `sourceNodes` maps service names to those node names. Returns
- * undefined if the services do not fit there.
+ * Plans on which nodes new replicas will run, keeping each service on the node that has its host files. That
+ * is its home node, or the node whose directories are about to be copied into its volumes. `sourceNodes` maps
+ * service names to those node names. Returns undefined if the services do not fit there. See {@linkcode
+ * planRollingCapacity}.
  */
 export function planAtSources(
   replicas: readonly Successor[],

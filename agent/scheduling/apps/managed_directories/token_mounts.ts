@@ -173,7 +173,8 @@ function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredM
 }
 
 /**
- * Returns whether a mount is inside a managed directory, or is a host path that not every workload may mount.
+ * Returns whether a mount gives access to a node's files: it is inside a managed directory, or it is a host
+ * path other than the harmless ones that every workload may mount.
  */
 export function isOfNode(mount: Mount, directories: AppFolders): boolean {
   const path = hostPathOf(mount, directories);

@@ -19,7 +19,10 @@ export interface NotePrinterOptions {
  */
 export class NotePrinter {
   readonly #options: NotePrinterOptions;
-  /** JSON array with the digests of the notes that the last successful deployment has printed or counted. */
+  /**
+   * The notes that the user has already seen at the last successful deployment, in full or as a count. Stored
+   * as a JSON array of their digests.
+   */
   readonly #before: string;
   readonly #all: Note[] = [];
   /**

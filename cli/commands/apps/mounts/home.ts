@@ -89,8 +89,8 @@ export function requireClosedDirectory(
 }
 
 /**
- * Applies {@linkcode requireClosedDirectory} to the project directory, if the planned services mount paths
- * inside it.
+ * Checks the permissions of the project directory with {@linkcode requireClosedDirectory}, if the planned
+ * services mount paths inside it.
  */
 export function checkProjectDirectory(deployment: AtHome): void {
   if (!hasHome(deployment)) return;

@@ -125,7 +125,7 @@ async function planImage(
   image: ServiceImage,
   { name, engine, docker, project, api }: ReturningProject & Omit<FoundDocker, "project"> & { name: string },
 ): Promise<ReturnedImage | Blocker | undefined> {
-  if (name.includes("@")) return undefined; // The image is pinned by digest, so Compose pulls exactly that version.
+  if (name.includes("@")) return undefined; // An image reference with a digest needs no action, because Docker Compose pulls exactly that version.
   const present = (await engine.inspect("image", [name])).at(0);
   if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;
   const variant = await variantOf(image, api);

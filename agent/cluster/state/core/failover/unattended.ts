@@ -12,8 +12,8 @@ import type { Instance } from "../instances.ts";
 import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts";
 
 /**
- * Tracks a workload with mirrored volumes while its node's agent is down, and until the agent has been up
- * again for long enough. Times are monotonic, in milliseconds.
+ * State of a workload with mirrored volumes whose node's agent went down, for deciding whether it should fail
+ * over. Kept until the agent has been up again for long enough. Times are monotonic, in milliseconds.
  */
 interface Case {
   nodeId: string;
