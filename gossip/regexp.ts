@@ -26,8 +26,8 @@ export function compileRegExp(source: string): RE2JS {
 }
 
 /**
- * Estimates the size of the compiled program without parsing the expression. The estimate is at least half
- * the actual size.
+ * Estimates the size of the program that a regular expression compiles to, without parsing the expression.
+ * The estimate is at least half the actual size.
  *
  * Without parsing, the start of a group is unknown. So a repetition count after a group, such as `(ab){3}`,
  * multiplies the estimate for everything before it. A count after `\E` is treated the same way, because it

@@ -18,7 +18,10 @@ const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
 /** How often a restart checks whether the workload's new process is running, in milliseconds. */
 const POLL_MS = 50;
 
-/** Timeout and poll interval of {@linkcode awaitUsers}, in milliseconds. */
+/**
+ * How long {@linkcode awaitUsers} waits for the workloads that mount a volume to be running and healthy, and
+ * how often it checks, in milliseconds.
+ */
 const [SERVING_MS, SERVING_POLL_MS] = [120_000, 100];
 
 /**

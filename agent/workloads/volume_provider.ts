@@ -61,7 +61,10 @@ export interface VolumeProvider {
  * agent/storage/volumes/handover.ts.
  */
 export interface VolumeHandover {
-  /** On the old node: durably records that this node releases its copies of the volumes. */
+  /**
+   * Called on the node that the volumes are moving away from. Durably records that this node releases its
+   * copies to the new node.
+   */
   release(names: readonly string[]): Promise<void>;
   /** On the node that a volume has moved away from: deletes the copy that it has released. */
   discard(name: string): Promise<void>;

@@ -81,7 +81,11 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
   }
 }
 
-/** Like {@linkcode outlineOfFiles}, but with `-p` the project needs no files. */
+/**
+ * Returns the outline of the Compose project that a command refers to, or undefined if there is none. Reads
+ * the Compose files with {@linkcode outlineOfFiles}. Without files, uses the deployed application that `-p`
+ * or COMPOSE_PROJECT_NAME names.
+ */
 export async function findProject({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const outline = await outlineOfFiles({ options, io });
   if (outline !== undefined) return outline;

@@ -296,7 +296,10 @@ export class Memberlist {
     this.#gossiper.send(to, withType(MessageType.user, message), { piggyback: false });
   }
 
-  /** Like {@linkcode sendUser} for several nodes. The packet is compressed and encrypted only once. */
+  /**
+   * Sends a Serf message to several nodes by packet. Unlike repeated calls of {@linkcode sendUser}, this
+   * compresses and encrypts the packet only once.
+   */
   sendUserToEach(to: readonly Endpoint[], message: Uint8Array): void {
     this.#gossiper.sendToEach(to, withType(MessageType.user, message));
   }

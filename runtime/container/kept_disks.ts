@@ -46,8 +46,9 @@ export async function keepDisk(
       // No timeout, because containerd visits every file to measure the layer.
       await client.snapshots.commit(commit, { timeoutMs: NO_TIMEOUT });
     } catch (error) {
-      // The commit renames the container's snapshot. If that snapshot no longer exists, an earlier attempt
-      // has already committed it. If it still exists and the new name is taken, retry with another name.
+      // Handle the expected errors of the commit, which renames the container's snapshot. If the snapshot is
+      // gone, an earlier attempt has already committed it. If it still exists and the new name is taken,
+      // retry with another name.
       const isTaken = error instanceof RuntimeError && error.code === "already-exists";
       if (!isTaken && !isNotFound(error)) throw error;
       if (isTaken && await exists(context, commit.key)) {

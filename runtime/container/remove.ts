@@ -84,7 +84,8 @@ export async function removeContainer(
       }
       await removeSnapshot(context, id, signal);
     }),
-    // If containerd was killed in the meantime, an orphaned shim may still run.
+    // Release the container's files, and kill any orphaned shim, which can remain if containerd was killed in
+    // the meantime.
     step("files", () =>
       allDone([
         io.release(id, { keepLog: true, labels }),

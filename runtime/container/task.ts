@@ -239,7 +239,8 @@ async function stopProcess(
   const endsWithin = (ms: number) => settlesWithin(exited, ms, signal);
   try {
     if (process.status === Status.PAUSED || process.status === Status.PAUSING) {
-      // A frozen process receives no signals, not even SIGKILL.
+      // Resume a paused container before stopping it, because a frozen process receives no signals, not even
+      // SIGKILL.
       await tolerate(context.client.tasks.resume({ containerId: id }, { signal }));
     }
     const graceMs = options.killAtMs - performance.now();

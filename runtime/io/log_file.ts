@@ -126,7 +126,7 @@ export class LogFile {
   async trim(): Promise<number> {
     const { offset: size } = await this.mark();
     if (size < this.#base) {
-      // Another program has truncated the file, so the base offset goes back to zero.
+      // Another program has truncated the log file, so reset the offset of its first valid byte to zero.
       await this.#storage.writeBase(0);
       this.#base = this.#freed = 0;
       return 0;

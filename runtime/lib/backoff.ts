@@ -1,6 +1,6 @@
 /** Delays that grow exponentially, in milliseconds. */
 export interface Backoff {
-  /** The first delay; positive. */
+  /** Delay before the first retry, in milliseconds. Must be positive. */
   firstMs: number;
   /** The longest delay; unlimited by default. */
   maxMs?: number;

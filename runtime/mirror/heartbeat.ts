@@ -77,7 +77,8 @@ export function heartbeatRecord(): string {
  */
 export async function heartbeatSentMs(dir: string): Promise<number | undefined> {
   const path = `${dir}/${heartbeatRecord()}`;
-  // Read until two results agree, because a read during a write can return a mix of two numbers.
+  // Read the file until two reads agree, because a read during a write can return a mix of the old and the
+  // new timestamp.
   let former: string | undefined;
   for (;;) {
     const text = await readIfThere(path);

@@ -86,7 +86,7 @@ export interface VirtualMachinesOptions {
   calls: Pick<MountCalls, "mountDevices">;
 }
 
-/** Input of {@linkcode VirtualMachines.prepare}. */
+/** What is needed to prepare a container's virtual machine with {@linkcode VirtualMachines.prepare}. */
 export interface VmRequest {
   /** The OCI spec with which the container would run directly on the host. */
   spec: RuntimeSpec;

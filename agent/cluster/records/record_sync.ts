@@ -90,8 +90,8 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * Whether the first sync after the start is still outstanding: other members have different records, and no transfer has
-   * succeeded yet.
+   * Whether this node has not synchronized its cluster records since it started: other members have different
+   * records, and no fetch from them has succeeded yet.
    */
   get isBehind(): boolean {
     return !this.#hasCompared && this.#plan.size > 0;

@@ -142,7 +142,7 @@ export class RecordStore implements Records, AsyncDisposable {
   #isCompacting = false;
   /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */
   onWritten: (record: SignedRecord) => void = () => {};
-  /** Called after {@linkcode dropOf} has dropped records. */
+  /** Called after {@linkcode dropOf} has deleted records from this node's store. */
   onDropped: () => void = () => {};
   /**
    * Called with each revision that is moved to the history of lost revisions, for example because a

@@ -12,8 +12,9 @@ export const MAX_PROBES_PER_TICK = 8;
  */
 const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 6_000;
 /**
- * Interval between probes while a path does not respond or the peer's agent is down, in milliseconds:
- * `DOUBT_PER_PEER_MS` times the number of peers, but at least `DOUBT_MS`.
+ * Shorter interval between the probes of the tunnel to another node, in milliseconds. It applies while the
+ * probes go unanswered or that node's agent is down. The interval is `DOUBT_PER_PEER_MS` times the number of
+ * peers, but at least `DOUBT_MS`.
  */
 const DOUBT_MS = 2_000, DOUBT_PER_PEER_MS = 67;
 /** How long an unanswered probe counts as evidence that a machine is unresponsive, in milliseconds. */

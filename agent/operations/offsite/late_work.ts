@@ -17,7 +17,10 @@ export interface TimedWork {
   deadlineMs: number;
   /** If set, `deadlineMs` starts to count when this promise resolves. Otherwise it starts with the work. */
   begun?: Promise<void>;
-  /** Aborts the work. Has no effect after the deadline. */
+  /**
+   * Aborts the work, but only before the deadline. Work that continues in the background after the deadline
+   * ignores this signal.
+   */
   signal: AbortSignal;
   /** Receives an error that the work throws after the deadline. */
   onLateError(error: unknown): void;

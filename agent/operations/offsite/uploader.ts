@@ -40,7 +40,7 @@ export type UploadRequest = Omit<UploadVolumesRequest, "$typeName">;
 /** One node's contribution to an offsite backup. */
 export type Upload = Pick<UploadVolumesResponse, "volumes" | "workloads" | "problems" | "lateVolumes">;
 
-/** The state that the steps of one backup share. */
+/** The state that is shared by all steps of one offsite backup on this node. */
 interface Session {
   label: string;
   repository: TargetRepository;

@@ -217,7 +217,8 @@ export class Http1Connection implements Connection, Watched {
   /** Sends an error response unless a response was started. Returns whether the connection can serve further requests. */
   async #fail(error: unknown): Promise<boolean> {
     if (this.#closed) return false;
-    // No second response is possible: close the connection, so that the client detects the truncation.
+    // A response has already begun, so no error response can be sent. For an HTTP/1.0 client, cut the
+    // connection, so that the client notices that the response is truncated.
     if (this.#tally.status !== 0 && this.#request.minor === 0) this.cut();
     if (this.#tally.status !== 0 || !(error instanceof HttpError)) return false;
     if (this.#requestEnd !== CONSUMED) {

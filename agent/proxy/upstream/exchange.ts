@@ -215,8 +215,8 @@ export class Exchange {
     this.#attempts++;
     this.#hasMoved = false;
     if (isTunnel && this.upstream.kind === "tcp") {
-      // For a tunnel (a raw connection to the workload), the proxy generates the HTTP response itself.
-      // Everything that the client receives after that response comes from the workload.
+      // A tunnel is a raw connection to the workload, which sends no HTTP response. So insert the proxy's own
+      // response in front of the workload's data.
       connection.source.unread(TUNNEL_OPEN);
       this.#delivery = "written";
     } else if (sendBody && this.upstream.kind === "tcp") {

@@ -268,7 +268,8 @@ export class Preflight {
     });
     const others = core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
     const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
-    // If a node is not asked or does not respond, assume that it could run all of these services.
+    // Ask the other nodes whether they could run these services after a failover. If a node is not asked or
+    // does not respond, assume that it could.
     const answers = await Promise.all(
       others.map((node, at) =>
         at < MAX_ASKED && couldTake(node)

@@ -70,7 +70,10 @@ export class LogSearch {
     }
   }
 
-  /** Searches this node's own workloads. The cluster view does not contain them yet if the agent has just started. */
+  /**
+   * Looks for the workload among those that run on this node. Just after the agent's start, the view of the
+   * cluster does not contain them yet.
+   */
   #own(idOrName: string): LogLocation | undefined {
     try {
       return { id: this.#options.manager.get(idOrName).id };

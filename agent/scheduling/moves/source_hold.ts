@@ -31,8 +31,8 @@ export interface SourceHoldOptions extends ReceiveOptions {
   volumes: readonly Pick<TransferredVolume, "name">[];
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   /**
-   * Returns whether the move is committed, so that the workload stays on this node. The source node then
-   * keeps its own instance stopped until that instance is removed at the end of the move.
+   * Returns whether the move to this node is committed. From then on, the source node keeps its own instance
+   * of the workload stopped, until that instance is removed.
    */
   isSettled(): boolean;
   /**

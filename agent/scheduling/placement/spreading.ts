@@ -101,8 +101,9 @@ export class Spreading {
     const earlier = [...ids, ...rest].map((other) => this.#placing.get(other)?.chosen);
     const chosen = Promise.withResolvers<void>();
     const kind = hasData(request) ? undefined : `${application}/${replica.service}/${replica.revision}`;
-    // Reuse the nodes' offers to run another replica of this service, but only if that replica is still
-    // choosing its node. Once a replica has chosen, the offers that it collected may be minutes old.
+    // If another replica of this service is being placed right now, share its offers (the nodes' answers on
+    // whether they can run the replica). Do not use those of a replica that has already chosen its node,
+    // because they may be minutes old.
     const leader = this.#placing.values().find((other) =>
       kind !== undefined && other.kind === kind && other.nodeId === undefined
     );

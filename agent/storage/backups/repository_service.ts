@@ -116,8 +116,8 @@ export async function fetchRepository(
   const files = remoteFiles(network, from, repository);
   await mirrorRepository(store, { catalog, files, onProgress: operation.report }, signal).catch(
     async (error) => {
-      // `invalid` means that a file's content does not match its hash, so ask the source node to verify its
-      // repository.
+      // The code `invalid` means that a copied file does not match its hash. Ask the source node to check its
+      // backup repository for damage.
       if (error instanceof RuntimeError && error.code === "invalid") {
         await network.client(RepositoryService, from).changeCatalog({ repository, isSuspect: true }, {
           signal,

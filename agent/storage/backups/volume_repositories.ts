@@ -326,7 +326,7 @@ export class VolumeRepositories {
     }
     for (const place of places) {
       if (nodes.get(place.nodeId) === "live") await this.remove(place, key.repository);
-      else await backupRecords.removePlace(place); // The node has left the cluster, so only the record of its backups remains to be removed.
+      else await backupRecords.removePlace(place); // the node that stored these backups has left the cluster, so only their cluster record can be removed
     }
     await backupRecords.removeKey(volume);
   }

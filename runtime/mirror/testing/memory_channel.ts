@@ -57,8 +57,8 @@ export class MemoryChannel implements Channel, AsyncDisposable {
   }
 
   /**
-   * Returns the peer's image, or undefined if a request must wait. If the peer stays unresponsive, the
-   * channel ends.
+   * Returns the simulated disk image of the mirror, or undefined if the mirror does not respond and the
+   * request must wait. Ends the channel if the mirror stays unresponsive for too long.
    */
   reach(): MemoryImage | undefined {
     const { connect, stepMs = 0 } = this.#options;

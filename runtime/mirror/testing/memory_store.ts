@@ -36,7 +36,10 @@ export class MemoryBlockStore implements BlockStore {
   stepMs: number | undefined;
   /** The images on the simulated disk, each by the id of the copy that created it. */
   protected images = new Map<string, MemoryImage>();
-  /** See {@linkcode Exports.beforeStep}. */
+  /**
+   * Awaited before each step of a simulated block transfer, so that a test can let time pass or cause a fault
+   * there.
+   */
   beforeStep = () => Promise.resolve();
   readonly #network: Set<MemoryBlockStore>;
   readonly #copies = new Map<string, MemoryCopy>();

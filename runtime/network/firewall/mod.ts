@@ -85,8 +85,8 @@ async function nftChains(
   const what = ["list", "table", family, table];
   const terse = await output(run, "nft", "--terse", "-j", ...what);
   const items: Record<string, { type?: unknown; flags?: unknown }>[] = JSON.parse(terse).nftables;
-  // Check for `dormant` in the text listing, because the JSON of nft 1.0.6 has a wrong name for a table's
-  // flag.
+  // Skip a disabled (`dormant`) table. Read that flag from nft's text output, because nft 1.0.6 prints a
+  // wrong flag name in JSON.
   const hasFlags = items.some(({ table }) => table?.flags !== undefined);
   if (hasFlags && /^\tflags .*dormant/m.test(await output(run, "nft", "--terse", ...what))) return [];
   const isNeeded = ({ type }: { type?: unknown }) => !isQuick || !/^ipv[46]_addr$/.test(`${type}`);

@@ -59,8 +59,9 @@ export class Ipv6Listeners {
   }
 
   /**
-   * Checks the servers that are due. A concurrent call skips the servers that this call is checking. Returns
-   * whether the result of {@linkcode has} has changed for any server.
+   * Checks whether containers' servers listen on IPv6, for each server whose check is due. A concurrent call
+   * skips the servers that this call is checking. Returns whether the result of {@linkcode has} has changed
+   * for any server.
    */
   async check(nowMs: number): Promise<boolean> {
     let hasChanged = false;

@@ -99,7 +99,10 @@ export class OwnRank {
     /** Current monotonic time, in milliseconds. */
     nowMs: number;
     isJoining: boolean;
-    /** Returns whether a member may be running instances that no live node knows about. */
+    /**
+     * Returns whether some member has not been heard from, and may be running workload instances that no live
+     * node knows about.
+     */
     awaitsMembers: () => boolean;
     /** Reports whether all other members were revoked. */
     isOnlyMember?: () => boolean;

@@ -36,8 +36,8 @@ export const TAG = {
    */
   entry: "hc.entry",
   /**
-   * Which workloads' logs the node stores; see `agent/scheduling/logs/log_tag.ts`. Published only in the
-   * node's signed state.
+   * Tag that says which workloads' logs the node stores; see `agent/scheduling/logs/log_tag.ts`. Published
+   * only in the node's signed state.
    */
   logs: "hc.logs",
   /**

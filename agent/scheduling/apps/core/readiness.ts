@@ -228,7 +228,7 @@ function mayCreateData(
 /** Describes how a replica last exited, as a clause for an error message. */
 export function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
   if (exitReason !== "") return exitReason;
-  // A workload with exit code 0 is restarted only with the restart policy "always".
+  // Exit code 0 suggests a one-off job whose restart policy is "always", so point to the right policy.
   if (exitCode === 0) return "it stopped with exit code 0; a job needs the restart policy on-failure";
   return exitCode === undefined ? reason || "it has exited" : `it stopped with exit code ${exitCode}`;
 }

@@ -69,8 +69,8 @@ export class OriginCopies {
         "another deployment is copying its data; wait until it has finished",
       );
     }
-    // Release the lock when the signal aborts, because this generator is not run to its end if the client
-    // dies.
+    // Release the lock as soon as the signal aborts. If the client dies, this generator is never resumed, so
+    // cleanup code at its end would not run.
     const released = (signal.aborted ? Promise.resolve() : once(signal, "abort")).then(() => lock.release());
     await this.#update(application, { ...call, action }, async (before) => {
       this.#checkAuthor(application, { ...call, action });

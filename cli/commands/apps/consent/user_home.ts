@@ -32,7 +32,9 @@ interface HomeHistory {
    * another one.
    */
   home?: string;
-  /** Whether `home` was stored by the latest deployment, rather than guessed. */
+  /**
+   * Whether the user's home directory in `home` was stored by the latest deployment. If false, it is a guess.
+   */
   isRemembered?: boolean;
   /** The host paths that the application's services have mounted, without symbolic links. */
   paths: readonly string[];

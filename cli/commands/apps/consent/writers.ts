@@ -89,8 +89,9 @@ export class Writers {
   }
 
   /**
-   * Reports whether this machine has recorded a writable workload mount that contains the path or a link on
-   * the way to it. Unlike {@linkcode couldWrite}, this ignores paths whose writers are unknown.
+   * Reports whether a workload is known to have had write access to the path, or to a symbolic link on the
+   * way to it, through a mount. Unlike {@linkcode couldWrite}, this returns false if it is merely unknown who
+   * could write there.
    */
   wasMounted(resolved: ResolvedPath): boolean {
     return this.#around(resolved).some(({ isMounted }) => isMounted);

@@ -33,7 +33,7 @@ interface Finding {
   text: string;
   /** The command that migrates the project's data from Docker into the cluster. */
   command: string;
-  /** What `command` does, as a phrase for the message. Defaults to "migrates that data". */
+  /** A phrase that tells the user what `command` does. Defaults to "migrates that data". */
   effect?: string;
   /**
    * When Docker last started a container of the project, in milliseconds since the epoch. Absent if unknown.

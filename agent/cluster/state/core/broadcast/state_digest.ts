@@ -45,7 +45,10 @@ export function stateRoot(
   return new Uint8Array(createHash("sha256").update(header).update(digests.join(""), "binary").digest());
 }
 
-/** Returns the truncated root hash for heartbeats: its first 8 bytes as a little-endian number. */
+/**
+ * Shortens the hash over a node's whole state (`root`) for use in heartbeats. Returns its first 8 bytes as a
+ * little-endian number.
+ */
 export function rootHash(root: Uint8Array): bigint {
   return new DataView(root.buffer, root.byteOffset).getBigUint64(0, true);
 }

@@ -101,7 +101,7 @@ interface Case {
    * RescheduleView.dependencyCount}.
    */
   dependencies: number;
-  /** Earliest time of the next attempt. */
+  /** Earliest time of the next attempt to reschedule the workload, in milliseconds. */
   notBeforeMs: number;
   failures: number;
   /** Attempt in progress: its start time, and the generation of the new instance. */
