@@ -110,8 +110,8 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
 }
 
 /**
- * An {@linkcode ApiHandler} without the `accepted` callback. It needs none, because it marks the connection
- * as authenticated itself once the client's token is accepted.
+ * Handler for an API request. Unlike {@linkcode ApiHandler}, it takes no callback for an accepted token,
+ * because it marks the connection as authenticated itself.
  */
 type Answer = (request: Parameters<ApiHandler>[0], response: Parameters<ApiHandler>[1]) => void;
 

@@ -407,7 +407,8 @@ function containerSpec(
     mounts,
     isPiped: spec.job?.isAttached ?? false,
     hasShortSlices: isExposed(spec),
-    // The node's DNS server resolves names in private networks, and forwards other queries to the workload's own DNS servers.
+    // A workload in a private network must use only the node's DNS server. That server resolves the network's
+    // names, and forwards other queries to the DNS servers that the workload has configured.
     dns: spec.networks.length > 0 ? [HOST_GATEWAY] : spec.dns,
     labels: encodeLabels(record),
   };

@@ -503,7 +503,8 @@ export class Supervisor {
       case "decide":
         return decideLater(context, this.#know(action.container, action.record));
       case "run": {
-        // A container that the agent does not know may have been removed since the list was read.
+        // Check that the container still exists before adopting it. It may have been removed since the
+        // containers were listed.
         if (!pass.isFirst && !(await this.#exists(action.container.id))) return;
         // The container is still paused because the agent was killed during a backup.
         if (action.container.status === "paused") await engine.resume(action.container.id);

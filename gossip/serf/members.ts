@@ -166,9 +166,9 @@ export class Members {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);
     if (member === undefined) return this.#remember(intent.prune ? "prune" : "leave", intent, nowMs);
-    // Accept a request to remove a member that has already left, even if the request's Lamport time looks
-    // outdated. Each exchange of full states (push/pull) raises such a member's time, which can overtake a
-    // new request.
+    // Accept a request to remove a member that has already left, even if the request's Lamport time is not
+    // newer than the member's. Each exchange of full states (push/pull) increments the time of a member that
+    // has left, so even a new request can look outdated.
     const prunesLeft = intent.prune && member.status === MemberStatus.left;
     if (intent.ltime <= member.statusLTime && !prunesLeft) return false;
     if (this.#concernsThisNode(intent)) {

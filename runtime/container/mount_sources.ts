@@ -68,8 +68,8 @@ export async function replacedMounts(
   if (process?.status !== Status.RUNNING && process?.status !== Status.PAUSED) return [];
   const { pid } = process;
   const task = parseMountTable(await readIfThere(`/proc/${pid}/mountinfo`));
-  // Check the pid after reading the mount table, because the process may have exited and the pid may have
-  // been reused.
+  // Verify that the pid still belongs to the container only now, after its mount table has been read. The
+  // process may have exited in the meantime, and another process may have got its pid.
   if (task.length === 0 || !await isProcessOf(container.id, pid).catch(() => false)) return [];
   const startedAtMs = Date.now() - (processAgeMs(pid) ?? 0);
   const targets = pendingTargets(container, pid);

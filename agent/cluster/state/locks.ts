@@ -241,7 +241,8 @@ export class LockTable {
       return { granted: false, holder: entry.holder, nodeId: "" };
     }
     const changed = nodeId || entry?.nodeId || "";
-    // Reinserted, so that the map is in LRU order.
+    // Delete the entry and insert it again below, so that the map stays ordered from least to most recently
+    // used.
     this.#entries.delete(key);
     if (leaseMs > 0) this.#set(nowMs, key, { token, holder, nodeId: changed, untilMs: nowMs + leaseMs });
     else if (changed !== "") {

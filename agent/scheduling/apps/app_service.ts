@@ -163,8 +163,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       const known = await changes.folders(application, optionsOf(context));
-      // Normally an image that was updated outside the Compose file is reported to the client. Leave it out
-      // if a restore has since brought back data that belongs to the image named in the Compose file.
+      // `updatedImages` tells the client which images `hypercore update` has changed since the last
+      // deployment. Leave out a service if a restore has since brought back data that belongs to the
+      // originally deployed image, because going back to that image is then intended.
       const dataImages = options.dataImages.of(application);
       const updatedImages = known.folders!.updatedImages.filter(({ service, deployed }) =>
         !dataImages.some((image) => image.service === service && image.imageRef === deployed)

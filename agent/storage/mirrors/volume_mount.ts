@@ -365,8 +365,9 @@ export class VolumeMount {
    * false if the file system can grow only at the next mount.
    */
   async grow(): Promise<boolean> {
-    // Check first that all mirrors respond. Growing replaces each mirror's NBD export, and if that succeeds
-    // for only some mirrors, writes wait until it succeeds for the rest or they are dropped.
+    // Check that all mirrors respond before changing any. Growing the volume replaces each mirror's NBD
+    // export. If that succeeded for only some mirrors, writes would be blocked until the others were updated
+    // or dropped.
     const { nodes, signal } = this.#context;
     const asked = mirrorsInSync(this.value);
     if (asked.length > 1) await allDone(asked.map((each) => nodes.room(each, signal)));

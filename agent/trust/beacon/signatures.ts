@@ -18,7 +18,10 @@ import {
 } from "./identity.ts";
 import type { PinnedPeers } from "./identity_pins.ts";
 
-/** Signs the published state of this node, in the context `hypercore/state/1`. */
+/**
+ * Signs the published state of this node. The signatures include the label `hypercore/state/1`, so that they
+ * are valid only for this purpose.
+ */
 export class IdentitySigner implements StateSigner {
   readonly #identity: NodeIdentity;
 

@@ -369,9 +369,9 @@ export class Sleeper implements WorkloadSleeper {
     const { signal } = scope;
     using _place = await this.#place(id, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
-    // Store the generation (the instance number) of the workload's next run in its labels now. The wake-up
-    // starts the prepared task before it writes any label, so the next agent needs this if this agent is
-    // killed in between.
+    // Store the next run's generation (its instance number) in the container's labels now. Waking the
+    // workload starts the task before any label is written, so if this agent is killed right then, the next
+    // agent must already find the new number.
     const labels = encodeState({
       ...record,
       isAsleep: true,

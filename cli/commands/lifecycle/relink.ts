@@ -226,7 +226,7 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
   const { application, folders, root } = context;
   const writers = await Writers.of(relinks.map(({ resolved }) => resolved), context);
   // Always ask for consent to a changed symbolic link inside the project, even if only root can write there.
-  // Root's `git pull` can bring in a link from any author of the repository.
+  // When root runs `git pull`, any author of the repository can have changed the link.
   const doubted = relinks.filter(({ declared, resolved }) =>
     !writers.isControlledOnlyByRoot(resolved) ||
     resolved.links.some((link) => isWithin(link, declared.folder))
@@ -241,8 +241,9 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
   const consents = [];
   let needsAllowance = false;
   for (const [folder, own] of Map.groupBy(doubted, ({ declared }) => declared.folder)) {
-    // A workload must not be able to redirect a mount out of its writable paths, or to a project file that no
-    // service mounts, such as .env.
+    // Find the mounts that a workload could have redirected by changing a symbolic link. It must not be able
+    // to gain access outside its writable paths that way, or to a project file that no service mounts, such
+    // as .env.
     const forgeable = own.filter((each) =>
       writers.hasEscapingLink(each.resolved) ||
       (isInProject(each) && writers.couldWrite(each.resolved) && !isMountedAlready(each))

@@ -32,8 +32,7 @@ export class PolicyRouting {
   #peers?: readonly string[];
 
   /**
-   * `table` is an nft table of the family `ip`. With `isIpv6`, the instance manages the IPv6 rules, and the
-   * family must be `ip6`.
+   * `table` is the nft table for this object's rules. Its family must be `ip`, or `ip6` if `isIpv6` is set.
    */
   constructor(
     private readonly options: {

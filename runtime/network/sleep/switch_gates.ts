@@ -98,7 +98,10 @@ export class SwitchGates implements Disposable {
     );
   }
 
-  /** Starts holding the connections that `waits` describes, or updates the holds that already exist. */
+  /**
+   * Starts holding back new connections to the temporarily unavailable services in `waits`. If connections to
+   * one of them are already held, updates its entry.
+   */
   add(source: WaitSource, waits: readonly Wait[]): void {
     for (const wait of waits) {
       const key = keyOf(source, wait);

@@ -81,7 +81,7 @@ export interface ElectionInputs {
   isSwitching?: () => boolean;
   /** Whether this node sees a majority of the cluster, or does not need a majority. */
   hasQuorum: boolean;
-  /** Ids of the nodes with workloads that this node cannot reach. */
+  /** Ids of the other nodes that run workloads and are unreachable from this node. */
   unreached?: readonly string[];
   /**
    * Whether this node's link drops large packets. If so, the node can neither send nor receive election

@@ -23,8 +23,8 @@ export interface Bundle {
    */
   isOnePerNode: boolean;
   /**
-   * Names and digests of the images of the bundle's replicas that have volumes. Bundles that share such an
-   * image are probably members of one clustered database, so spreading them over the nodes takes priority.
+   * Names and digests of the images of this set's replicas that have volumes. Sets that share such an image
+   * are probably members of one clustered database, so spreading them over the nodes takes priority.
    */
   images: readonly string[];
   needs: Usage;

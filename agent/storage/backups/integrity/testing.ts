@@ -129,7 +129,10 @@ export class ScrubbedVolume implements Disposable {
   }
 }
 
-/** Returns a text that is large enough to occupy the middle of any pack that it shares with small files. */
+/**
+ * Returns a large random text. If a test backs it up together with small files, the middle of restic's pack
+ * file falls within this text.
+ */
 export function largeText(): string {
   return randomBytes(10_000).toString("hex");
 }

@@ -5,8 +5,9 @@ import type { Deployment, Mounting } from "../deployment/deployment.ts";
 import { confirmDespiteYes } from "../deployment/question.ts";
 
 /**
- * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. Throws like
- * {@linkcode confirmDespiteYes}.
+ * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. `--yes`
+ * does not count as confirmation. Throws if the user declines or cannot be asked; see {@linkcode
+ * confirmDespiteYes}.
  */
 export async function confirmReverts(deployment: Deployment): Promise<void> {
   const { project: { application }, known, services, isInPlace } = deployment;

@@ -63,7 +63,9 @@ export function shownPaths(
   }));
   return rows.map((row) => {
     const { kind, path, facts, hasCopy, obstacle } = row;
-    // `row.isReadOnly` is false if a service writes anywhere below the path, which would make `/:ro` look writable.
+    // For a path that was not inspected locally, show it as read-only if all its own mounts are.
+    // `row.isReadOnly` would be false if any service writes below the path, so that a mount such as `/:ro`
+    // would look writable.
     const isReadOnly = facts === undefined ? row.mounts.every((each) => each.isReadOnly) : row.isReadOnly;
     const size = facts?.type === "file" || facts?.type === "folder" ? sizeOf(facts.realPath) : undefined;
     const realPath = facts?.realPath ?? accessesOf(row)[0]?.targets?.[0];

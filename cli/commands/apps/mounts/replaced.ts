@@ -120,7 +120,8 @@ export function requireMounted(
 
 /**
  * Asks for confirmation, even with `--yes`, if one of the application's paths used to be on a file system
- * that is no longer mounted. Throws like {@linkcode confirmDespiteYes}.
+ * that is no longer mounted. Throws if the user declines or cannot be asked; see {@linkcode
+ * confirmDespiteYes}.
  */
 export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { known, options, action, io } = mounting;

@@ -12,7 +12,10 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
-/** Throws `CommandError` if the deployment would drop translated routes. */
+/**
+ * Throws `CommandError` if the deployment would drop routes that version 0.4.0 generated from the services'
+ * Traefik or Caddy labels.
+ */
 export async function checkTranslatedRoutes(
   { project: { application }, services, known, api, action }: Pick<
     Deployment,

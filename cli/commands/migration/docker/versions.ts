@@ -93,8 +93,8 @@ export async function variantOf(
   try {
     const { manifestDigest, configDigest } = await api.client(ImageService)
       .resolveVariant({ imageRef, digest }, { timeoutMs: 0 });
-    // Docker's image id is the config digest with the classic image store, and otherwise the index or
-    // manifest digest.
+    // Return every digest that Docker may use as this image's id. Its classic image store uses the config
+    // digest, and its containerd store the digest of the index or manifest.
     return { manifestDigest, ids: [digest, manifestDigest, configDigest] };
   } catch (error) {
     return ConnectError.from(error);

@@ -158,7 +158,8 @@ async function planProject(
   }
   const managed = await managedDirectories(selected);
   const seeded = await seededPaths(selected);
-  // Docker runs a single replica of a global service. It gets the data of this node's replica.
+  // A global service has one replica per node, but Docker will run only one container for it. Give that
+  // container the data of this node's replica.
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
   );

@@ -220,7 +220,7 @@ async function selectInDocker(
   const config = needsName
     ? await composeConfig({ options: { ...options, projectName }, io }).catch(() => undefined)
     : plain;
-  // `planImages` reports why Compose cannot read the project.
+  // If Compose cannot read the project, keep the options unchanged. `planImages` reports the error later.
   if (config === undefined) return { options };
   const started = Object.keys(config.services).filter((key) => services.includes(serviceNameOf(key)));
   const given = composeInput(options, io).profiles;
