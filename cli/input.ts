@@ -23,7 +23,10 @@ export async function readAll(
   return new Uint8Array(await new Blob(parts as BlobPart[]).arrayBuffer());
 }
 
-/** Like {@linkcode readLine}, but without echo, e.g. for passwords. */
+/**
+ * Prints a question, and reads a line from the terminal without echoing it, for example a password. Throws
+ * {@linkcode CommandError} for ctrl-c.
+ */
 export async function readHidden(question: string, io: Io): Promise<string> {
   io.setRaw(true);
   try {

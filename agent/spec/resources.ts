@@ -95,8 +95,8 @@ export function askedMemoryText(spec: MemorySpec): string {
 }
 
 /**
- * Returns the memory limit of a workload's container, in bytes. This is `memoryBytes`, but at least half of the node's memory for
- * workloads that may use free memory.
+ * Returns the memory limit of a workload's container, in bytes. This is normally `memoryBytes`. If the
+ * workload may use the node's free memory, the limit is raised to half of the node's memory.
  */
 export function memoryLimit(
   { memoryBytes, usesFreeMemory }: { memoryBytes: number; usesFreeMemory: boolean },

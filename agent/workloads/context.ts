@@ -132,7 +132,7 @@ export interface WorkloadSleeper {
   /** Called after each change of a workload's phase or container. */
   follow(workload: Workload): void;
   forget(id: string): void;
-  /** Takes over a workload that was already asleep when the agent started. */
+  /** Starts tracking a workload that an earlier agent had put to sleep, so that the next request wakes it. */
   adopt(workload: Workload): Promise<void>;
 }
 

@@ -510,8 +510,8 @@ export class Supervisor {
         if (action.container.status === "paused") await engine.resume(action.container.id);
         const workload = this.#know(action.container, action.record);
         const record = { ...action.record, isHeld: false, isAsleep: false };
-        // If the record says "suspended" although the microVM runs, the previous agent was killed just before
-        // it could record that the microVM had resumed.
+        // The microVM is running, so correct a record that still says "suspended". That happens if the
+        // previous agent was killed right after resuming the microVM.
         if (record.lastSleep === lastSleep.suspended) record.lastSleep = lastSleep.resumed;
         workload.run(action.container, record);
         return log.info("workload adopted", { id: workload.id, pid: action.container.pid });

@@ -22,7 +22,11 @@ const MAX_FINAL_PROBES = 3;
  * declared dead. A probe is stronger evidence than a longer wait.
  */
 const FINAL_PROBE_TIMEOUT_FACTOR = 0.75;
-/** Like {@linkcode FINAL_PROBE_TIMEOUT_FACTOR}, but for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
+/**
+ * Factor by which the minimum suspicion timeout is shortened if a suspected node gets one last probe before
+ * it is declared dead. The minimum applies once enough nodes have confirmed the suspicion. See also
+ * {@linkcode FINAL_PROBE_TIMEOUT_FACTOR}.
+ */
 const CONFIRMED_TIMEOUT_FACTOR = 0.5;
 /** Maximum number of alive messages from one push/pull that are forwarded by gossip. */
 const MAX_FORWARDED_PER_MERGE = 64;

@@ -223,7 +223,10 @@ export class Creation {
     await deleteLease(this.#context, this.#leaseId);
   }
 
-  /** Starts to prepare the snapshot, concurrently with the network setup. */
+  /**
+   * Starts creating the container's writable layer, a containerd snapshot, in the background. The container's
+   * network is set up in the meantime.
+   */
   #prepareSnapshot(signal: AbortSignal): Promise<void> {
     const { chainId } = this.#image;
     const { id, diskBytes: bytes } = this.#spec;

@@ -103,8 +103,8 @@ export class LogFile {
   }
 
   /**
-   * Returns the offset of the log's end and the time of the last write, like {@linkcode newest}. If the log
-   * has grown, also stores this pair, from which the timestamps of the lines are derived.
+   * Returns the current end offset of the log and the time of the last write. If the log has grown, also
+   * stores this pair on disk. The timestamps of log lines are derived from the stored pairs.
    */
   async mark(): Promise<LogMark> {
     const newest = this.newest();

@@ -36,8 +36,8 @@ export class KeyedLock {
    * `canceled` if the signal aborts before the lock is acquired. The signal does not interrupt a running
    * `work`.
    *
-   * Normally, the key is added to every set of busy keys that {@linkcode watch} is collecting. To leave it
-   * out of one such set, pass that set as `unseenBy`. Pass `"all"` to leave it out of every set.
+   * Callers of {@linkcode watch} normally see the key as busy. To hide this operation from one watcher, pass
+   * its set of keys as `unseenBy`. Pass `"all"` to hide it from all watchers.
    */
   async run<T>(
     key: string,

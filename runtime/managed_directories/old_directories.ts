@@ -33,8 +33,8 @@ export async function findOldDirectories(
     found.delete(original);
   }
   const existing: string[] = [];
-  // Test for the parent directory instead of the path itself, so that an interrupted deletion, which can
-  // leave only the parent, is found too.
+  // Each old directory is kept inside a wrapper directory of its own. Test for the wrapper, because an
+  // interrupted deletion can leave only the wrapper behind, and that must be found too.
   for (const path of found) if (await exists(dirname(path))) existing.push(path);
   return existing.sort();
 }

@@ -143,7 +143,8 @@ resume_guest() {
   read_file || refuse "the file with its memory is damaged"
   [[ $(cat <&"$now") == "$mounts_hash" ]] || refuse "a volume or another mounted file has changed"
   exec {now}<&-
-  # Delete the key and the file before the guest runs, so that no saved state is ever used twice.
+  # Delete the file with the guest's saved memory, and its encryption key, before the guest runs. This
+  # ensures that the guest is never resumed twice from the same state.
   rm -f $KEY
   rm -f $FILE &
   suspension=lost

@@ -188,7 +188,10 @@ export class VolumeStore {
     return this.hideDirectory(this.path(name));
   }
 
-  /** Like {@linkcode hide}, but for any directory inside the volumes directory. */
+  /**
+   * Removes a directory inside the volumes directory immediately, by renaming it. Returns a function that
+   * deletes the data, which may take long. {@linkcode hide} does this for a whole volume.
+   */
   async hideDirectory(path: string): Promise<() => Promise<void>> {
     const removed = `${this.dir}/${REMOVED}${crypto.randomUUID()}`;
     try {

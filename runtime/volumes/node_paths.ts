@@ -136,7 +136,8 @@ export function needsSetuidGuard(
   { source: path, isReadOnly }: Source,
   { allowed, obstacle }: { allowed: readonly AllowedPath[]; obstacle: FilterBlocker | undefined },
 ): boolean {
-  // With SYS_ADMIN, a read-only mount counts as writable, because not every runtime prevents a remount.
+  // Treat a read-only mount as writable if the container has the capability SYS_ADMIN, because some runtimes
+  // would let the container remount it as writable.
   return (!isReadOnly || obstacle === "SYS_ADMIN") &&
     allowedDirectory({ path, access: "suid" }, allowed) === undefined;
 }

@@ -301,8 +301,9 @@ export class RecordStore implements Records, AsyncDisposable {
         }
         checkSignature(record, this.#options.verify);
         RangeTombstone.in(record); // Parse the record now if it is a range tombstone. This throws for an invalid one, which is then refused before anything is merged.
-        // Reject a value that cannot be decrypted with the key that it names. No member could read such a
-        // value, or re-encrypt it after a key rotation.
+        // If this node has the key with which the record claims to be encrypted, test that it decrypts, and
+        // reject the record otherwise. No member could read such a record, or re-encrypt it after a key
+        // rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
         return reseal(record, keys);
       } catch (error) {

@@ -13,7 +13,10 @@ export class DirectoryFile {
     this.#path = `${stateDir}/private-networks.json`;
   }
 
-  /** Returns the stored {@linkcode Directory}, or an empty one if the file is missing or damaged. */
+  /**
+   * Reads the stored snapshot of the private networks (a {@linkcode Directory}). Returns an empty one if the
+   * file is missing or damaged.
+   */
   async read(): Promise<Directory> {
     const text = await readIfExists(this.#path);
     try {

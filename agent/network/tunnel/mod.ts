@@ -232,7 +232,10 @@ export class NodeTunnel implements Feature {
     }
   }
 
-  /** Schedules an update. All changes during one update are combined into the next. */
+  /**
+   * Schedules an update of the tunnel's configuration. All changes that occur during one update are combined
+   * into the next.
+   */
   #changed(): void {
     if (this.#isUpdateDue) return;
     this.#isUpdateDue = true;

@@ -239,8 +239,8 @@ export class HistoryStore implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const stoppedAtMs = this.#options.nowMs();
     await Promise.all([this.#events[Symbol.asyncDispose](), this.#incidentFile[Symbol.asyncDispose]()]);
-    // Record the deliberate stop only after the history files are flushed, because the next agent takes that
-    // record to mean that the history is complete.
+    // Write the note that the agent was stopped deliberately only after the history files are flushed. The
+    // next agent concludes from that note that the history is complete.
     this.#saveCoverage(stoppedAtMs);
     await this.#saving;
   }

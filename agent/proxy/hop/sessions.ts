@@ -260,7 +260,7 @@ class KeptSession implements Watched {
     const { failure, streams, isGoingAway } = this.session;
     if (failure) {
       deadlines.remove(this);
-      closer.end(this.conn); // Close through the `Closer`, because a write that is pending on a blocked link would keep the socket open after a plain `close()`.
+      closer.end(this.conn); // Close the connection with `closer`, which can force it. A plain `close()` would leave the socket open as long as a write is pending on a blocked link.
       this.callbacks.onEnd();
       return;
     }

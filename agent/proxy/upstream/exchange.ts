@@ -530,7 +530,8 @@ export class Exchange {
     const { owner } = this.options;
     const { deadlineMs } = owner;
     this.#endTimer = setTimeout(() => {
-      // The deadline has moved, so there was progress: wait again.
+      // If the connection's idle deadline has been extended, data has flowed in the meantime. Wait for
+      // another grace period.
       if (owner.deadlineMs !== deadlineMs) return this.#passEndAfter(graceMs);
       this.#isEndDue = true;
       this.sending.then(this.#closeWrite);

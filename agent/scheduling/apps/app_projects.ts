@@ -37,12 +37,12 @@ export function checkProject(project: Project | undefined, action: string): void
 }
 
 /**
- * Returns the Compose project to store after a deployment that leaves the services `orphans` in place
- * although its files do not define them.
+ * Returns the Compose project to store if a deployment keeps services (`orphans`) that its Compose files do
+ * not define.
  *
- * Normally that is the project `given`. But if a new Compose file is deployed on its own with `-f`, the
- * `stored` project is kept. Either way the result describes only some of the services, and its field
- * `missing` names the Compose files that it lacks.
+ * Normally the result is the new project, `given`. But if the user has deployed an additional Compose file on
+ * its own with `-f`, the `stored` project is kept. In both cases the result lacks the files of some services,
+ * and its field `missing` says which.
  */
 export function projectWithOrphans(
   given: Project,

@@ -328,8 +328,9 @@ export class AppStore
   }
 
   /**
-   * Returns whether a volume is now the permanent location of the application's data. False during a
-   * migration from Docker, which can be undone until its rollout has succeeded.
+   * Returns whether a volume has become the permanent location of the application's data. Returns false while
+   * the application is being migrated from Docker, because that can be undone until its rollout has
+   * succeeded.
    */
   servesWith(application: string, { volume }: { volume: string }): boolean {
     if (this.record(application)?.isRemoving !== false) return false;

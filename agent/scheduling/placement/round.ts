@@ -32,9 +32,10 @@ export const OFFER_WAIT_MS = 400;
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /**
- * A node rejects a start if it has more workloads than the placing node assumed, because another node may
- * then be a better choice. For every `CROWDED_PER_SLACK` such rejections, the placing node tolerates one more
- * workload on that node. This bounds the retries while many nodes are placing workloads.
+ * A node rejects a request to start a workload if it has more workloads than the requesting node assumed,
+ * because another node may then be a better choice. After every this many rejections, the requesting node
+ * accepts one more unexpected workload on that node. This limits the retries while many nodes are placing
+ * workloads at once.
  */
 const CROWDED_PER_SLACK = 3;
 

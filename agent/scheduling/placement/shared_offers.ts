@@ -15,8 +15,8 @@ export class SharedOffers {
   readonly #retries = new Map<string, number>();
 
   /**
-   * Returns how many retries of the question whether it can run a replica a node has left unanswered. If it
-   * was asked about several replicas, returns the highest count for any one of them.
+   * Returns how many times a node was asked again whether it can run a replica, and did not answer. If it was
+   * asked about several replicas, returns the highest count for any one of them.
    */
   retriesOf(nodeId: string): number {
     return this.#retries.get(nodeId) ?? 0;

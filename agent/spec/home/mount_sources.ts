@@ -198,8 +198,8 @@ export function withKeptSources(service: Service, changes: readonly SourceChange
   const mounts = mountsOf(service).flatMap((mount) => {
     const kept = changeAt(mount.target)?.guard.mount;
     if (kept === undefined) return mount.type === "content" ? [] : mount;
-    // The data to keep is in a volume that the image declares with VOLUME. Drop the explicit mount, because
-    // the replica then gets that volume automatically.
+    // If the data to keep is in the replica's anonymous volume, which the image declares with VOLUME, list no
+    // mount. The replica gets that volume automatically.
     if (isOfSlot(kept.source)) return [];
     return { ...kept, readOnly: mount.readOnly, noCopy: kept.noCopy || kept.subpath !== "" };
   });

@@ -47,8 +47,9 @@ export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts
  * Returns the address on which this node's volume mirrors listen, given the gossip address that the agent has
  * bound and the one that it announces.
  *
- * Normally this is the announced address, because other nodes keep their workloads away from the mirror ports
- * only on that address. Behind NAT, the machine does not have that address, and the bound address is used.
+ * Normally this is the announced address. Other nodes' firewalls block their workloads from reaching the
+ * mirror ports, but only at that address. Behind NAT, the machine does not have the announced address, so the
+ * bound address is used.
  */
 export function mirrorHost(
   { bound, announced }: { bound: string; announced: string },

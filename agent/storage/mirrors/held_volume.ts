@@ -354,9 +354,9 @@ export class HeldVolume {
       const hasWaited = this.#tasks.watch.failure !== undefined &&
         (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
       const isHopeless = isShort && this.#hasLostNeededMirror();
-      // Restart the workloads only if a write to the volume has really been blocked for too long. The error
-      // that was caught here does not prove that. For example, it also occurs if the agent is starved of CPU
-      // or cannot reach a majority, while writes still succeed.
+      // Restart the workloads only if the volume cannot recover, or if a write has been blocked for too long.
+      // Measure that directly, because the error caught here also occurs while writes still succeed, for
+      // example if the agent is starved of CPU or cannot reach a majority.
       const isOver = isHopeless || (hasWaited && await mount.copy.primary.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {
         if (isShort && !isHopeless) this.#shortSinceMs = this.#servedMs;

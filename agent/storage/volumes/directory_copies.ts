@@ -77,7 +77,7 @@ export class DirectoryCopies {
 
   /**
    * Copies the latest changes of a host directory into the volume that {@linkcode run} has begun to fill.
-   * Throws `precondition` if that call of `run` has ended.
+   * Throws `precondition` if `run` is no longer active for this volume.
    */
   async continue(name: string, { step, signal }: { step: Step; signal: AbortSignal }): Promise<void> {
     const take = this.#prepared.get(name);

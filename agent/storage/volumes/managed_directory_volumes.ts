@@ -7,8 +7,8 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
  */
 export interface ManagedDirectoryVolumes {
   /**
-   * Returns the managed directories whose volume needs a lease. Each is described as if it were a workload
-   * that uses the volume.
+   * Returns the managed directories on this node that may stay mounted only while this node holds the lease
+   * on their volume. Each is described in the same form as a workload that uses the volume.
    */
   users(): VolumeUser[];
   /**

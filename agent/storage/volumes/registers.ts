@@ -102,8 +102,9 @@ export class Registers {
   }
 
   /**
-   * Handles a Paxos request as a voter. First recovers from the other voters any votes that this node may
-   * have lost. Throws like {@linkcode VoteRecovery.recover}.
+   * Handles a Paxos request about a volume's replicated state, as one of its voters. If this node may have
+   * lost earlier votes, first recovers them from the other voters. Throws the errors of {@linkcode
+   * VoteRecovery.recover}.
    */
   async vote(request: VoteRequest): Promise<Vote> {
     await this.recovery.recover(request.base);

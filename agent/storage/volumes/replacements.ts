@@ -170,10 +170,12 @@ export class Replacements {
   }
 
   /**
-   * Unmounts the volumes, whose workloads must have stopped. Returns an offer for each volume, which has what
-   * another node needs to switch the volume to the restored data. Once another node may have received the
-   * offers, only {@linkcode finish} makes the volumes usable again, even after an agent restart. Throws the
-   * errors of {@linkcode check}.
+   * Prepares the commit of an in-place restore, and unmounts the volumes, whose workloads must have stopped.
+   * Returns an "offer" for each volume: the information with which another node can switch the volume to the
+   * restored data.
+   *
+   * Once another node may have received the offers, only {@linkcode finish} makes the volumes usable again,
+   * even after an agent restart. Throws the errors of {@linkcode check}.
    */
   async offer(replacement: Replacement): Promise<Offer[]> {
     const { store, copies, nowMs } = this.#options;

@@ -1,4 +1,7 @@
-/** The commands `up` and `deploy`. The steps of {@linkcode up} are in steps/. */
+/**
+ * The commands `hypercore up` and `hypercore deploy`, which deploy a Compose project. {@linkcode up} runs the
+ * steps of a deployment, which are implemented in steps/.
+ */
 
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";

@@ -79,11 +79,12 @@ export class WriteTracking {
 }
 
 /**
- * Runs `pass`, which makes a mirror identical to the unmounted local copy, and limits it to as few blocks as
- * possible. `own` lists the blocks that the local copy received last while it was a mirror itself.
+ * Runs `pass`, which makes a mirror identical to the unmounted local copy, on as few blocks as possible.
  *
- * If the last received blocks of both copies are known, only these blocks are compared. Otherwise all data is
- * compared, and {@linkcode PeerError} is thrown if that takes longer than `fullPassMs`.
+ * Two copies that received writes from the same primary can differ only in the blocks that they received
+ * last. `own` lists those blocks for the local copy. If the mirror has such a list too, only the listed
+ * blocks are compared. Otherwise all data is compared, and {@linkcode PeerError} is thrown if that takes
+ * longer than `fullPassMs`.
  */
 export async function withRecentWrites<T extends PassOptions>(
   pass: (link: PeerLink, options: NoInfer<T> & { ranges?: BlockRange[] }) => Promise<void>,

@@ -112,8 +112,8 @@ export class Relay {
   }
 
   /**
-   * Makes the mirror's data durable, like {@linkcode flush}. Then writes a version stamp to the end of the
-   * mirror's disk image, whose size is `sizeBytes`.
+   * Flushes the mirror's data to its disk. Then writes a version stamp, which marks how recent the data is,
+   * to the end of the mirror's disk image. `sizeBytes` is the size of that image.
    */
   async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
     await this.flush();

@@ -57,7 +57,8 @@ freeze() {
   read -r _ seconds micros && date -s "@$seconds" >/dev/null
   echo 0 >cgroup.freeze
   echo thawed
-  # date takes only whole seconds, so set the clock again when the next second begins.
+  # `date` can set only whole seconds. So wait until the host's next second begins, and set the clock again
+  # then.
   [ -z "$seconds" ] || { usleep $((2000000 - 1$micros)) && date -s "@$((seconds + 1))" >/dev/null; }
 }
 

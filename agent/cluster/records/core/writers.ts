@@ -99,9 +99,12 @@ export class Writers {
   }
 
   /**
-   * If a record needs an operator's confirmation, returns the id of the former member that wrote it.
-   * Otherwise, returns undefined. Also checks the record's current signer, because this node can learn of a
-   * revocation before it receives the re-signed records.
+   * If a record was written by a former member and an operator must confirm it, returns that member's id.
+   * Otherwise returns undefined.
+   *
+   * Such records are normally signed again by another node, which names the former member in `revokedWriter`.
+   * The current signer is checked too, because this node can learn of a revocation before the re-signed
+   * records arrive.
    */
   unconfirmedWriter(record: SignedRecord): string | undefined {
     const { value, revokedWriter, version: { writer } } = record;

@@ -13,7 +13,7 @@ interface Coverage {
   /** Time of the last backup, in milliseconds since the Unix epoch; zero if none is known. */
   atMs: number;
   isScheduled: boolean;
-  /** Whether some backups of this data are stored on a node that has not reported when they were made. */
+  /** Whether a node stores backups of this data, but has not reported the times of those backups. */
   hasUnlisted: boolean;
 }
 

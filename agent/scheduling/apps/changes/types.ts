@@ -69,7 +69,10 @@ export interface ChangeOptions extends OnBehalf {
   takeOver?: TakeOver;
   /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
-  /** See `DeployRequest.pending_grants`. */
+  /**
+   * Grants, such as "host-network", that the client will give the application before it deploys. A dry run
+   * assumes that they exist. See `DeployRequest.pending_grants`.
+   */
   pendingGrants?: readonly string[];
   /**
    * If true, a change that requires converting volumes to disk images changes nothing, and only returns the

@@ -109,9 +109,9 @@ export const MAX_RETRY_MS = 300_000;
  */
 export const TAKEOVER_MS = 10_000;
 /**
- * How long a node in a minority partition may still clean up or roll back after its own rollout has finished,
- * in milliseconds. This must be shorter than the time after which gossip forgets the unreachable nodes. After
- * that, their replicas would look missing, and this node would start them again.
+ * How long a node in a minority partition keeps controlling an application after finishing its rollout, to
+ * clean up or roll back, in milliseconds. It must stop before gossip forgets the unreachable nodes. Their
+ * replicas would then look missing, and this node would start duplicates.
  */
 export const MINORITY_CONTROL_MS = 3_600_000;
 /** Interval at which each node checks which applications it controls, milliseconds. */

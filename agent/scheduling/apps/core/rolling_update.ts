@@ -229,8 +229,8 @@ export class RollingUpdate {
         wanted,
         obsolete,
         receiving,
-        // Use `filter` instead of `every`, so that all replicas are evaluated. `memory` forgets how long a
-        // replica has been ready unless it is asked on each evaluation.
+        // Use `filter` instead of `every`, which would stop at the first replica that is not ready. Each
+        // replica must be checked in every evaluation, or `memory` forgets since when it has been ready.
         isReady: wanted.filter((replica) => !this.#isReady(replica)).length === 0,
         isOpen: !obsolete.some((each) => receivers.has(each) || selected.has(each.workload.id)) ||
           wanted.some(({ id }) => instances.has(id) || memory.isBusy(`start ${id}`)),

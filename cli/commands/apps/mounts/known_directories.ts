@@ -74,8 +74,8 @@ export async function requireLivePaths(
     volume
   );
   const bare = managed.find(({ volume }) => !mounted.includes(volume));
-  // If the application has a home node, which has the project directory, an unmounted managed directory is an
-  // error only there. On another node, that directory is expected to be unmounted.
+  // Report a managed directory whose volume is not mounted, unless another node is the application's home
+  // node. The volume is mounted only on the home node, which has the project directory.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(
     `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +

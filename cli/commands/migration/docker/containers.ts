@@ -44,7 +44,8 @@ export async function stopProject(
 }
 
 /**
- * Reverses {@linkcode stopProject} as far as possible. Returns the error messages of the steps that failed.
+ * Restarts the Docker containers that {@linkcode stopProject} has stopped, and restores their restart
+ * policies. Continues after a failure, and returns the error messages of the steps that failed.
  */
 export async function restoreProject(
   project: StoppedProject,

@@ -215,8 +215,9 @@ async function chooseProjects(
 }
 
 /**
- * Whether the user can be asked about other projects. Not with `--yes`, because someone who put that flag in
- * a script has made no decision about them.
+ * Returns whether the user can be asked to include other Docker projects in the migration. That needs a
+ * terminal. It is also false with `--yes`, because a script with that flag has not agreed to migrate other
+ * projects.
  */
 function canAsk({ options, io }: Deployment): boolean {
   return io.stdinIsTerminal && !options.yes;

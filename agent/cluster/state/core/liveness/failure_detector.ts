@@ -183,8 +183,8 @@ export class FailureDetector {
     // Ignore a report that a node's heartbeats are missing if that node has gossiped recently. Its gossip may
     // be the answer to this report, because the answer can arrive before the report.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
-    // A report (doubt) with a `silentMs` of 0 does not claim that heartbeats are missing. It only asks the
-    // node to prove through gossip that it is alive.
+    // Record since when the node's heartbeats are reported missing. Skip a report with a `silentMs` of 0,
+    // which reports no missing heartbeats, and only asks the node to prove through gossip that it is alive.
     if (silentMs > 0) view.reportedMs = Math.max(view.reportedMs ?? -Infinity, nowMs - silentMs);
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
