@@ -225,7 +225,7 @@ export class ClusterEffects {
           turn = undefined;
         }
       }
-      // Placement fails if the request is pinned to the failed node.
+      // Start the workload on another node. This throws if the request only allows the failed node.
       const { nodeId, response } = await placer.place(request, {
         id,
         generation: Number(generation),

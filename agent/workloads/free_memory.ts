@@ -26,7 +26,7 @@ export class FreeMemory {
     return this.#used.get(id)!;
   }
 
-  /** Like {@linkcode usedBy}, for several workloads. Returns MiB by workload id. */
+  /** Returns the memory that each of these workloads uses, in MiB by workload id; see {@linkcode usedBy}. */
   usedMib(ids: Iterable<string>): Record<string, number> {
     return Object.fromEntries(Array.from(ids, (id) => [id, Math.floor(this.usedBy(id) / 2 ** 20)]));
   }

@@ -156,7 +156,10 @@ export class Workload {
   hold?: Hold;
   /** Whether the outcome of a move to this node is unknown, because the former node has not confirmed the handover. */
   isUndecided = false;
-  /** Whether an earlier agent stopped the workload, so that any node may have been the target of its move. */
+  /**
+   * Set if a previous agent process stopped the workload for a move. This agent then does not know to which
+   * node the workload was moving.
+   */
   isMoveTargetUnknown = false;
   /** True from the node's boot until the first attempt to start the workload has finished. */
   isBooting = false;

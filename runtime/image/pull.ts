@@ -302,15 +302,18 @@ class ImageSource {
     return await this.#documentOfMembers(digest, repository) ?? await this.#fromRegistry(digest);
   }
 
-  /** Returns a manifest or index by its digest. Throws like {@linkcode findPart}. */
+  /**
+   * Fetches an image manifest or index by its digest, from another node or else from the registry. With
+   * `onlyMembers`, throws `not-found` if no node has it.
+   */
   async document(digest: string, from: { onlyMembers: boolean }): Promise<Document> {
     await this.findPart(digest, from);
     return await this.#documentOfMembers(digest) ?? await this.#fromRegistry(digest);
   }
 
   /**
-   * Searches other nodes for an index, manifest or configuration, if the image reference has a digest. With
-   * `onlyMembers`, throws `not-found` if no node has it.
+   * Finds other nodes from which an image's index, manifest or configuration can be downloaded. Searches only
+   * if the image reference has a digest. With `onlyMembers`, throws `not-found` if no node has it.
    */
   async findPart(digest: string, { onlyMembers }: { onlyMembers: boolean }): Promise<void> {
     const { digest: top, name } = this.#image.reference;

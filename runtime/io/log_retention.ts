@@ -24,7 +24,10 @@ export const MAX_ENDED_LOGS = 4_096;
  * disk is full.
  */
 const MIN_ENDED_LOG_BYTES = 16 << 20;
-/** Fraction of the otherwise free disk space that kept logs may take. */
+/**
+ * Maximum size of the logs of removed containers, as a fraction of the disk space that would be free without
+ * them.
+ */
 const FREE_SHARE = 1 / 4;
 
 /** Limits of all kept logs together. */

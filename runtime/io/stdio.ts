@@ -52,7 +52,8 @@ export function taskStdio(paths: { log: string; stdin: string }, options: StdioO
     throw new RuntimeError("invalid", `Cannot log to "${paths.log}": the path is not absolute`);
   }
   const stdin = options.stdin ? paths.stdin : "";
-  // If a container has a logging program but no terminal, containerd 1.6 does not connect its stdin.
+  // Let containerd write the log file itself if that was requested, or if the container needs stdin and has
+  // no terminal. With a logging program, containerd 1.6 would not connect such a container's stdin.
   if ((options.plainFile || options.stdin) && !options.tty) {
     const uri = `file://${paths.log.split("/").map(encodeURIComponent).join("/")}`;
     return { stdin, stdout: uri, stderr: uri, terminal: false };

@@ -404,7 +404,8 @@ export class FileSystem {
   /** Shuts the file system down, so that all further I/O fails; see `SystemCalls.shutDown`. */
   async #shutDown(options: { isFlushed: boolean }): Promise<boolean> {
     await using root = await open(this.#root).catch(() => undefined); // the open fails if the underlying block device has failed
-    // Verify that the volume is mounted here. Otherwise, this would shut down the host's own file system.
+    // Verify that the opened directory really is the volume's mount. If the volume were not mounted there,
+    // the call below would shut down the host's own file system.
     const isOwn = root !== undefined &&
       readMountTable().some(({ id, path }) => path === this.#root && id === mountId(root.fd));
     return isOwn && await this.#calls.shutDown(root.fd, options);

@@ -450,7 +450,10 @@ export class ContainerNetworks implements Network {
     this.#usable = cidrsOf(subnet);
   }
 
-  /** Like {@linkcode attach}, but throws `NoAddressError` if the current subnets are full. */
+  /**
+   * Creates a container's network with an address from the node's current subnets. Throws `NoAddressError` if
+   * they are full, which {@linkcode attach} then handles.
+   */
   #attachInSubnets(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     return this.#change(id, async () => {
       using _pause = this.pause();

@@ -545,8 +545,8 @@ function forwardingChains(
     hook: "type nat hook postrouting priority srcnat - 1",
     rules: [
       "ct direction reply return",
-      // Drop the packet if there is no route to the target, because it would otherwise take the default
-      // route.
+      // Drop a packet for a published port that would leave through an interface other than the agent's. That
+      // happens if there is no route to the target workload, so that the packet takes the default route.
       `${IS_PUBLISHED} oifname != ${ours} drop`,
       `${IS_PUBLISHED} ip saddr ${nftNetworks(subnet)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} ip saddr ${setOf(PRIVATE_IPV4_NETWORKS)} snat to ${subnet.gateway}`,

@@ -220,8 +220,8 @@ export class HostSpecBuilder {
   }
 
   #withDefaultDns<T extends ResolvConfOptions>(options: T): T {
-    // An internet-only container does not get the default name servers, because they may be in the LAN. The
-    // agent's name server queries them on the container's behalf.
+    // Do not give the node's default name servers to a container that may reach only the internet, because
+    // they may be in the LAN. The agent's name server queries them on the container's behalf.
     if (options.networkRules?.isInternetOnly) return options;
     return { ...options, dns: options.dns?.length ? options.dns : this.#dns };
   }

@@ -92,8 +92,8 @@ export class RequestRecords implements StoredRequests {
       hasLeft: records.get(keyOf(nodeId, LEFT)) !== undefined && !enrolled.isDenied(nodeId),
       instances: new Map(found.map((instance) => [instance.state.id, instance])),
     };
-    // Cache the result only if all records could be decrypted. The cache is invalidated when the records
-    // change, which would not happen when a missing decryption key arrives.
+    // Cache the result only if all records could be decrypted. The cache is cleared only when records change,
+    // so an incomplete result would stay cached even after the missing decryption key has arrived.
     if (found.length === all.length) this.#cache.nodes.set(nodeId, node);
     return node;
   }

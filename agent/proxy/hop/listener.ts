@@ -159,8 +159,8 @@ export class HopListener {
       this.#connections.set(connection, member);
       opening.done();
       this.#connections.delete(opening);
-      // Check again whether the listener has closed or the cluster's keys have changed, which can happen
-      // during the handshake.
+      // The listener may have closed during the handshake, so drain the connection in that case. The
+      // cluster's keys may have changed too, which `#endIfInvalid` checks below.
       if (this.#accepting.length === 0) connection.drain();
       const running = connection.run();
       this.#endIfInvalid(connection, member);

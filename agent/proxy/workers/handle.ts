@@ -79,8 +79,8 @@ export class WorkerHandle {
 
   /** Starts the worker with the given settings. Throws an Error if the worker crashes while starting. */
   async start(settings: WorkerSettings): Promise<void> {
-    // Measures the CPU wait of all threads, because the worker identifies its thread only after loading
-    // modules, which is most of the startup time.
+    // Do not count the time spent waiting for a CPU towards the start timeout. That wait is measured for the
+    // whole process, because the id of the worker's thread is unknown until the worker has started.
     const timeout = { timeoutMs: START_TIMEOUT_MS, starvedMs: watchStarvation() };
     this.#thread = await this.#call("start", [settings], timeout) as string | undefined;
     if (this.#link.isClosed) throw new Error(`the worker died: ${await this.#link.closed}`);

@@ -183,8 +183,8 @@ export class AppGarbage {
     let result: Evicted = { lack, removed: 0 };
     for (const spared of search.passes) {
       if (!isLacking(result.lack)) break;
-      // A dry run deletes nothing, so each search finds again the old revisions that the earlier searches
-      // have counted. Start each count from zero, to avoid counting them twice.
+      // In a dry run, start each pass with the original totals. A dry run deletes nothing, so each pass finds
+      // the old revisions of the earlier passes again, and would otherwise count them twice.
       result = await this.#evictOnce(search.isDryRun ? { lack, removed: 0 } : result, { ...search, spared });
     }
     const count = search.isDryRun ? 0 : result.removed;

@@ -455,8 +455,8 @@ export class Preflight {
   }
 
   /**
-   * Returns whether the volume names and paths alone show that a spawn request shares files with all replicas
-   * of a service.
+   * Returns whether a spawn request obviously shares files with all replicas of a service, because it uses
+   * the same volume names or host paths.
    */
   #isEvident(request: VmSpawnRequest, service: string): boolean {
     return this.#options.core.replicas(request.replica!.application)

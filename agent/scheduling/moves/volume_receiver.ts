@@ -141,8 +141,8 @@ export class VolumeReceiver implements IncomingVolumes {
     const volumes = options.volumes.filter(({ isMirrored }) => !isMirrored);
     const names = options.volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name);
     const switched = names.length > 0 ? { names, from } : undefined;
-    // Reject a mix of mirrored and plain volumes, because their replicated states cannot be changed in one
-    // step.
+    // Reject a move that includes both mirrored and unmirrored volumes, because their ownership cannot be
+    // transferred in one atomic step.
     const plain = switched && volumes.find((volume) => volume.id !== "");
     if (plain !== undefined) {
       throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others that move with it`);

@@ -33,8 +33,8 @@ interface ReplacedVolume {
   oldCopyId: string;
   copyId: string;
   /**
-   * An upper bound on the times of the backups of the old data, which the restore replaces; see {@linkcode
-   * Offer.untilMs}. The bound stays valid because no backup is made during a restore.
+   * No backup of the data that this restore replaces is dated later than this time; see {@linkcode
+   * Offer.untilMs}. That remains true because no backup is made during a restore.
    */
   untilMs: number;
   /** The restored disk image. Absent for a plain directory. */

@@ -163,7 +163,8 @@ class BeaconMetrics {
     });
     for (const via of ["event", "owner", "relay"]) this.#refused.inc({ via }, 0);
     this.#connected.set(0);
-    // Initialized to zero, so that rates include the first event.
+    // Initialize all counters to zero, so that Prometheus counts their first increment when it computes a
+    // rate.
     for (const type of ATTESTATION_TYPES) {
       for (const result of ["signed", "answer-refused", "verified", "refused"]) {
         this.#attestations.inc({ type, result }, 0);

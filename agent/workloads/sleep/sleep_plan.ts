@@ -7,7 +7,10 @@ import type { Phase } from "../reconcile.ts";
 export interface Usage {
   /** Idle time after which the workload sleeps. */
   sleepAfterMs: number;
-  /** Requests and connections of the workload, through the proxy and through the kernel. */
+  /**
+   * The workload's open requests and connections, and how long it has been idle. Includes connections that
+   * bypass the proxy.
+   */
   use: WorkloadActivity;
   /** Number of `exec` and `attach` sessions. */
   sessions: number;

@@ -44,7 +44,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   }
   applyProxySettings();
   trustMachineAuthorities();
-  // Imported after the configuration has been validated.
+  // Load the agent's code only now, after the configuration has been validated.
   const { runAgent } = await import("../../../agent/agent.ts");
   const stopping = new AbortController();
   const stops = (["SIGINT", "SIGTERM"] as const).map((name) =>

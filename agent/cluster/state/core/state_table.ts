@@ -87,8 +87,8 @@ export interface NodeView {
    */
   linkWorkedMs?: number;
   /**
-   * Hash of the state that was known of this node when it last became reachable or unreachable (`life`).
-   * Cleared once a heartbeat has confirmed the node's state.
+   * Hash of the node's published state as it was known when the node last became reachable or unreachable.
+   * Cleared once a heartbeat from the node has confirmed its current state.
    */
   formerHash?: KnownState["hash"];
   /**

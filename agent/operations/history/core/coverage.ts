@@ -79,8 +79,8 @@ function normalized(periods: Coverage): Coverage {
     visibility !== (periods[i - 1]?.visibility ?? Visibility.NONE)
   );
   if (changes.length <= MAX_PERIODS) return changes;
-  // There are too many periods in the list of what this node was able to observe, so merge the oldest ones.
-  // Mark the merged period as fully observed, or its history would be fetched from other nodes again and
-  // again.
+  // The list of periods that says how completely this node observed the cluster is too long, so merge the
+  // oldest periods into one. Mark that one as fully observed, or this node would keep fetching its history
+  // from other nodes.
   return [{ fromMs: changes[0].fromMs, visibility: Visibility.FULL }, ...changes.slice(1 - MAX_PERIODS)];
 }

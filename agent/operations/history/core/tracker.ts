@@ -171,9 +171,9 @@ function withFault(
   const about = { subject, name, service: service.name, kind, node, revision: 0 };
   const topic = topicOf(about);
   const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
-  // A new crash or failed health check continues an incident that has just ended. The exception is if this
-  // node had a majority during one of the two events but not the other. What it saw without a majority must
-  // stay a separate incident, so that other nodes' records can replace it.
+  // Treat a new crash or failed health check as a continuation of an incident that has just ended. Do not if
+  // this node was cut off from the majority during only one of the two. Its observations from that time are
+  // unreliable, and must stay separate so that other nodes' records can replace them.
   const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
     nowMs - last.endedAtMs < RELAPSE_MS &&
     (last.visibility === Visibility.MINORITY) === (visibility === Visibility.MINORITY);

@@ -207,8 +207,9 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
-      // An old version of a service must not be started again if its data now belongs to another service, or
-      // if the new version may have half migrated that data.
+      // Decide whether the rollback must leave out this old service version because of data that it shares
+      // with the new service. That is so if the data now belongs only to another service, or if the new
+      // service may have migrated it halfway.
       const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);

@@ -66,11 +66,11 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
 }
 
 /**
- * Returns the application's claims as they should be stored. Claims are the volumes and secrets that it uses
- * but that lack its name as a prefix. Leaves out the volumes that have neither data nor backups.
+ * Returns the list to store of the volumes and secrets that an application uses although their names do not
+ * start with its name (its claims). Leaves out volumes that have neither data nor backups.
  *
- * Returns undefined if no claim remains and the application has no other records. If it has records, even an
- * empty list is stored, because a missing list would mean that version 0.4.0 removed the application.
+ * Returns undefined if the list is empty and the application has no other records. Otherwise even an empty
+ * list must be stored, because a missing list marks an application that version 0.4.0 removed.
  */
 export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
   const claims = claimsOf(application, sources);

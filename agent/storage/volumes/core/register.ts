@@ -339,9 +339,9 @@ export function majorityOf({ voters }: Pick<Register, "voters">): number {
 }
 
 /**
- * Forces a reconfiguration of a register to a single voter, without a vote. The result outranks whatever the
- * former voters choose, so this is safe only after an operator has declared them lost. If a transaction has
- * locked the register, it stays locked.
+ * Returns a volume's replicated state with `voter` as the only node that votes on it. The former voters are
+ * not asked, and the result overrides anything that they decide. This is therefore safe only after an
+ * operator has declared them lost. A lock by a transaction is preserved.
  */
 export function nextGeneration(
   value: Register,

@@ -89,8 +89,8 @@ export function requireClosedDirectory(
 }
 
 /**
- * Checks the permissions of the project directory with {@linkcode requireClosedDirectory}, if the planned
- * services mount paths inside it.
+ * If the planned services mount paths in the project directory, throws {@linkcode CommandError} if that
+ * directory overlaps a path that this node lets every workload mount.
  */
 export function checkProjectDirectory(deployment: AtHome): void {
   if (!hasHome(deployment)) return;

@@ -114,7 +114,7 @@ function yamlOf(value: unknown): string {
   return JSON.stringify(value).replaceAll("$", () => "$$");
 }
 
-/** Returns the lines that explain how to hand ports 80 and 443 to the owner's own proxy. */
+/** Returns the lines that explain how to free ports 80 and 443 for the user's own Traefik or Caddy. */
 function realProxyAdvice({ applications, workloads, hasOthers }: TranslatedRoutes): string[] {
   return [
     "To run the real Traefik or Caddy, free ports 80 and 443 for it. The sites are down from step 1 until step 3.",

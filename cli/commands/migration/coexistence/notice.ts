@@ -145,9 +145,9 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
 }
 
 /**
- * If the project was migrated from Docker, returns the names of the anonymous volumes that `hypercore down`
- * replaces with fresh ones. Docker's data for these volumes is obsolete, so it is not reported as left
- * behind.
+ * For a project that was migrated from Docker, returns the names of the anonymous volumes that `hypercore
+ * down` replaces with empty ones. Docker's old data for these volumes is obsolete, so the user is not warned
+ * that it was left in Docker.
  */
 function renewedSinceMigration({ project: { application }, known: { folders } }: Deployment): string[] {
   const isMigrated = folders?.dockerMigration !== undefined ||

@@ -81,7 +81,10 @@ interface Connection {
 
 /** What the services will no longer be able to reach on this machine after the migration. */
 export interface HostLosses {
-  /** Connections that will work only if their ports are opened with `node allow`. */
+  /**
+   * Connections from the services to this machine that will work after the migration only if the user opens
+   * their ports with `node allow`.
+   */
   disallowed: Connection[];
   /** The firewall chains that would drop connections in use, even after `node allow`. */
   blocks: Block[];
