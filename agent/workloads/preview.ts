@@ -35,8 +35,8 @@ export async function preview(
   );
   await Promise.allSettled(checks);
   const admit = (spec: WorkloadSpec) => {
-    // Check the port limit on the combined set. Replicas share their ports, so ports cannot be summed like
-    // CPU and memory.
+    // Check the node's limit on host ports for all admitted replicas together. Replicas of a service share
+    // their ports, so adding up each replica's ports would count too many.
     const refusal = context.ledger.portRefusal([...admitted, spec], new Set(without));
     if (refusal !== undefined) throw refusal;
     admitted.push(spec);

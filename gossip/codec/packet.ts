@@ -56,7 +56,7 @@ export class PacketCodec {
     return this.#lazyCompressor ??= new Compressor();
   }
 
-  /** Number of bytes that label and encryption add to a packet. */
+  /** Number of bytes that the label header and encryption add to a gossip packet. */
   get overhead(): number {
     const sealed = this.#options.keyring && this.#options.verifyOutgoing !== false;
     return this.#labelHeader.length + (sealed ? ENCRYPTION_OVERHEAD : 0);

@@ -280,7 +280,7 @@ export class Memberlist {
     this.#ctx.counters.streamsRefused++;
   }
 
-  /** Handles the outcome of a `dial` effect. */
+  /** Handles the response or error of a stream that this state machine asked to open with a `dial` effect. */
   dialed(nowMs: number, id: number, result: DialResult): void {
     this.#ctx.nowMs = nowMs;
     this.#streams.dialed(id, result);

@@ -44,8 +44,8 @@ export class MergeRules {
   readonly #gossiper: Gossiper;
   readonly #changed: () => void;
   /**
-   * While a peer's full state is being merged, the number of its alive messages that this node may still
-   * gossip to others.
+   * How many more alive messages this node may gossip to others while it merges a peer's full state. Infinity
+   * outside such a merge.
    */
   #passOn = Infinity;
   #prober: Prober | undefined;

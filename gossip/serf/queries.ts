@@ -333,7 +333,8 @@ export class Queries {
 
   #answerKeys(query: codec.QueryMessage, operation: KeyOperation): void {
     const { config, keys } = this.#options;
-    // Leaves space for the other fields of the response.
+    // Limit the payload so that the query response has space for its other fields: the node's name, and 64
+    // bytes for the rest.
     const limit = config.queryResponseSizeLimit - 64 - this.#options.memberlist.self.name.length;
     const payload = keys.handle(operation, { payload: query.payload ?? NO_BYTES, limit });
     this.#send(query, { flags: 0, payload });

@@ -263,7 +263,8 @@ export class ContainerdEngine implements ContainerEngine {
     const taskOf = new Map(tasks.map((task) => [task.id, task]));
     return containers.flatMap((container) => {
       const record = decodeRecord(container);
-      // Containers that are being removed are included, because they may still be running.
+      // Skip foreign, half-created and test containers. Do list those that are being removed, because they
+      // may still be running.
       if (record === undefined || record.phase === "creating" || container.id === TRIAL_ID) return [];
       return [this.#info({ container, record, task: taskOf.get(container.id) })];
     });

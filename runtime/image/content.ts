@@ -94,7 +94,8 @@ async function ingestKnown(
         await options.wait(LOCKED_RETRY_MS, options.signal);
         continue;
       }
-      // If the blob is locked, the unfinished upload belongs to another client and must not be aborted.
+      // Discard the unfinished write, unless the blob is locked. In that case the write belongs to another
+      // containerd client.
       if (!isLocked(error)) await abandon(options.client, options.ref, error);
       throw error;
     }

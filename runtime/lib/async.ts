@@ -34,7 +34,7 @@ export class AbortScope implements Disposable {
   readonly #sources: readonly AbortSignal[];
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  /** Ignores `undefined` sources. */
+  /** Combines the signals in `sources`. Entries that are `undefined` are ignored. */
   constructor(sources: readonly (AbortSignal | undefined)[], options: AbortScopeOptions = {}) {
     this.#sources = sources.filter((source) => source !== undefined);
     const { timeoutMs = Infinity, ignoresStalls } = options;

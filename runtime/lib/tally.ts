@@ -6,7 +6,10 @@ export class Tally<T> {
   readonly #items = new Map<string, ReadonlySet<T>>();
   readonly #counts = new Map<T, number>();
 
-  /** Replaces the items of an owner. Returns the items that have entered and left the union. */
+  /**
+   * Replaces the items that `owner` contributes to the union of all owners' items. Returns the items that
+   * were thereby added to the union or removed from it.
+   */
   set(owner: string, items: Iterable<T>): { added: T[]; removed: T[] } {
     const before = this.#items.get(owner) ?? new Set<T>();
     const after = new Set(items);

@@ -63,7 +63,7 @@ export interface SpecInput {
   filesDir?: string;
 }
 
-/** Result of {@linkcode HostSpecBuilder.build}. */
+/** The OCI runtime spec of a container, as returned by {@linkcode HostSpecBuilder.build}. */
 export interface BuiltSpec {
   spec: Record<string, unknown>;
 }

@@ -178,8 +178,8 @@ export class ChangeWatch implements Disposable {
       // Ignore a file that was reported only as closed after being open for writing, if its ctime shows no
       // change. A database opens all its files for writing, so these would otherwise all count as changed.
       const isOnlyClosed = !(mask & MODIFIED) && ctime!.getTime() < this.#start.wallMs - 2 * TIME_STEP_MS;
-      // Ignore whiteouts. An overlayfs on this disk, such as Docker's, creates a hard link to one for each
-      // file that a container deletes.
+      // Ignore whiteouts, the special files with which overlayfs marks deletions. An overlayfs on this disk,
+      // such as Docker's, adds a hard link to a whiteout for each file that a container deletes.
       const isWhiteout = isCharDevice && rdev === 0;
       if (nlink === 0 || isOnlyClosed || isWhiteout) continue;
       const path = pathsByInode.get(ino) ?? this.#pathOf(file.fd);

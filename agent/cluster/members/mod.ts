@@ -386,8 +386,8 @@ export class Members implements AsyncDisposable {
       log,
       keysId: this.keyring!.id,
       recordsDigest: memberDigest(records),
-      // Also count a node as a member if only its address is known. If this node has lost its records, it can
-      // then still fetch them from those nodes.
+      // Treat a node as a member if this node has its stored address, even without a member record. If this
+      // node has lost its records, it can then still fetch them from such nodes.
       isMember: (nodeId) =>
         this.enrolled.isMember(nodeId) ||
         (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),

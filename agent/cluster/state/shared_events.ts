@@ -43,7 +43,8 @@ export class SharedEvents {
   }
 
   /**
-   * Handles the gossip query {@linkcode GOSSIP.event}. Ignores a query that was not encrypted by a member.
+   * Handles a cluster event that another node has shared through the gossip query {@linkcode GOSSIP.event}.
+   * Ignores it unless a member has encrypted it.
    */
   received({ sourceNode, payload }: { sourceNode: string; payload: Uint8Array }): void {
     const { events, membership, keys, log } = this.#options;

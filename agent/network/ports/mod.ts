@@ -55,7 +55,10 @@ export interface PublishedPortsOptions {
   interfaces: () => readonly { name: string; address: string }[];
 }
 
-/** Returns the published ports of an agent's machine. For `hopPort`, see {@linkcode agentPorts}. */
+/**
+ * Creates the component that manages this node's published ports. `hopPort` returns the port on which the
+ * proxy accepts requests from other nodes; see {@linkcode agentPorts}.
+ */
 export function openPorts(
   config: AgentConfig,
   { hopPort, ...parts }: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf" | "nodeSubnets"> & {

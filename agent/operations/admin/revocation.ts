@@ -62,9 +62,9 @@ export interface Revoked {
  */
 export interface Retirement {
   /**
-   * Resolves once the other members have received the retiring node's records with this node's signature
-   * instead of the retiring node's. Without that, they would briefly quarantine these records as written by a
-   * revoked node. If this throws, the retiring node stays a member.
+   * Resolves once the other members have received the records of the node that is being removed, re-signed by
+   * this node. Otherwise they would briefly quarantine these records as written by a revoked node. If this
+   * throws, the node is not removed.
    */
   spreadRecords(): Promise<void>;
   /**

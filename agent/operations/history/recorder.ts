@@ -201,8 +201,8 @@ export class Recorder implements Disposable {
     const visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
-    // This node has regained a majority. Record that its isolation ended one heartbeat interval ago, because
-    // it must have heard from the other nodes during that interval.
+    // This node has just regained a majority. Date the end of its isolation back by one heartbeat interval,
+    // because the heartbeats that ended it arrived during that interval.
     if (before === Visibility.MINORITY) this.#cutOffUntilMs = nowMs - HEARTBEAT_MS;
     if (before !== Visibility.FULL) store.cover(nowMs, visibility);
     else this.#loseMajority(nowMs);

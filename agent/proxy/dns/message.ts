@@ -160,7 +160,7 @@ function respond(query: DnsQuery, flags: number, answers: readonly Uint8Array[])
     flags: flags | echoed | dnsPacket.RECURSION_AVAILABLE,
     questions: [query.question],
   });
-  start.writeUInt16BE(answers.length, 6); // ANCOUNT
+  start.writeUInt16BE(answers.length, 6); // ANCOUNT, the number of answers in the DNS header
   start.writeUInt16BE(additionals.length, 10); // ARCOUNT
   return Buffer.concat([start, ...answers, ...additionals]);
 }

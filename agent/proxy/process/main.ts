@@ -22,7 +22,8 @@ const host = new ProxyHost({
   },
 });
 Deno.addSignalListener("SIGTERM", () => host.end("it was told to stop"));
-// Survives unhandled rejections, because nothing would restart the process while no agent is running.
+// Log unhandled rejections and keep running. If the proxy exited while no agent is running, nothing would
+// restart it.
 addEventListener("unhandledrejection", (event) => {
   event.preventDefault();
   host.log.error("unexpected error in the proxy", { reason: reasonOf(event.reason) });

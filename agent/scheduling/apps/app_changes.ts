@@ -248,7 +248,10 @@ export class AppChanges {
     return this.#directories.folders(...args);
   }
 
-  /** See {@linkcode HostDirectories.takeHome}. */
+  /**
+   * Makes a directory on this node the application's project directory. If the application has a home node,
+   * this node becomes the new one. See {@linkcode HostDirectories.takeHome}.
+   */
   takeHome(...args: Parameters<HostDirectories["takeHome"]>): Promise<void> {
     return this.#directories.takeHome(...args);
   }

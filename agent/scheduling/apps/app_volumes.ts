@@ -99,10 +99,10 @@ export class AppVolumes {
     for (const release of store.releases(application)) {
       const { service, replicaIds, nodes } = release;
       const named = [...volumesOf(variantsOf(release))];
-      // Find the service's slots (replica positions) whose image-declared volumes count as used. If the
-      // service also has named volumes, all its replicas have run on one node, so include the slots that it
-      // no longer has. Otherwise the volumes of those former slots could be on any node, so include only the
-      // current slots.
+      // Volumes that an image declares are named after the replica's slot (its position in the service), so
+      // decide which slots count. If the service has named volumes, all its replicas have run on one node,
+      // and former slots count too. Otherwise only the current slots count, because the volumes of former
+      // slots could be on any node.
       const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },

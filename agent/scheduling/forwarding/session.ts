@@ -33,8 +33,8 @@ export async function* bridge(
   const end = (reason: unknown) => over.abort(reason);
   const leave = () => {
     end(signal.reason);
-    // Disposes of the session here too: if the client does not read, this generator stays suspended at `yield` and does not reach
-    // the `finally` block.
+    // Dispose of the session as soon as the signal aborts. The `finally` block below is not enough: if the
+    // client stops reading, this generator stays suspended at `yield` and never reaches it.
     session[Symbol.asyncDispose]().then(undefined, end);
   };
   signal.addEventListener("abort", leave, { once: true });

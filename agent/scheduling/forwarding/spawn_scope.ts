@@ -14,7 +14,8 @@ export const SPAWN_FIELDS: FieldRules = [
     name({ name }, scope, isTemplate) {
       if (!isTemplate || name !== "") scope.requireName("spawn workload", name);
     },
-    // The prefix prevents collisions with the request ids of other scopes, and of schedules.
+    // Prefix the request id with the token's scope, so that it cannot collide with the request ids of other
+    // scopes or of schedules.
     requestId(request, scope) {
       if (request.requestId !== "") request.requestId = `scope/${scope.name}/${request.requestId}`;
     },

@@ -166,7 +166,8 @@ export class StrandedWorkloads implements AsyncDisposable {
     });
     using scope = new AbortScope([this.#closing.signal], { timeoutMs: START_MS });
     const start = { id, generation: generation + 1, createdAtMs, restarts, signal: scope.signal };
-    // Clear `node`, because the spawn request may be bound to this node.
+    // Clear the request's `node` field, which could otherwise keep the workload from starting on another
+    // node.
     const unbound = { ...request, node: "" };
     switch (step) {
       case "wait":
@@ -178,8 +179,8 @@ export class StrandedWorkloads implements AsyncDisposable {
         await placer.putBack(unbound, { ...start, to: holder });
         break;
       case "take-back":
-        // Restart the waiting period. If this node fails to take the volumes back, the node that now has them
-        // gets another chance to start the workload.
+        // Restart the time for which the workload counts as stranded. If this node then fails to take the
+        // volumes back, the node that has them gets another chance to start the workload.
         known.sinceMs = performance.now();
         await takeovers.takeBack(volumes);
         break;

@@ -33,8 +33,9 @@ export interface ManagedDirectoryVolumes {
    */
   seal(names: readonly string[]): Promise<Disposable>;
   /**
-   * Blocks writes from the host like {@linkcode seal}, but only to volumes that are plain directories. A disk
-   * image does not need this, because unmounting it stops all writes.
+   * Blocks programs on the host from writing to those of the volumes that are plain directories, as
+   * {@linkcode seal} does for all volumes. A disk image does not need this, because unmounting it stops all
+   * writes.
    */
   sealPlain(names: readonly string[]): Promise<Disposable>;
   /**

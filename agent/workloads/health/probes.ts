@@ -199,7 +199,7 @@ export class CheckShell implements AsyncDisposable {
   async #request(verb: "run" | "", signal: AbortSignal): Promise<CommandResult> {
     if (this.#hasEnded) throw killed();
     const pending = this.#pending = Promise.withResolvers<CommandResult>();
-    pending.promise.catch(() => {}); // awaited below, unless the write fails
+    pending.promise.catch(() => {}); // avoids an unhandled rejection if the write below fails, in which case the promise is never awaited
     const abort = () => pending.reject(signal.reason);
     signal.addEventListener("abort", abort, { once: true });
     if (signal.aborted) abort();

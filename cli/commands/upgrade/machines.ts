@@ -104,8 +104,9 @@ function destinationOf(
   if (isSelf && api !== undefined) return withUser(api, options);
   const host = address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
   const isOwnApi = isSelf && ownAddresses.length > 0 && isLoopback(bareHost(apiUrl(options)));
-  // Return undefined if the node appears to be this machine. That is only a guess, which is confirmed later
-  // by the node id: a loopback address can be forwarded, and a private address can exist in several networks.
+  // If the node appears to be this machine, return no ssh destination. The guess is verified later by the
+  // node id, because a loopback port can be forwarded elsewhere, and the same private address can exist in
+  // several networks.
   if (isOwnApi || (ownAddresses.includes(host) && !isLoopback(host))) return undefined;
   if (isIP(host) !== 0 && /^[\da-f.:]+$/i.test(host)) return withUser({ login: host }, options);
   throw new CommandError(

@@ -42,8 +42,8 @@ export async function limitRequests(
 ): Promise<void> {
   const [, minor] = readMounts().findLast((mount) => mount.path === path)!.device.split(":");
   const setting = `${CONNECTIONS}/${minor}/max_background`;
-  // Call statfs first, to wait for the FUSE handshake, in which the daemon could set its own limit. statfs
-  // never waits for a mirror.
+  // Call statfs before setting `max_background`. It waits until the FUSE handshake has finished, in which the
+  // daemon could otherwise overwrite the setting. Unlike other calls, statfs cannot block on a mirror.
   const script =
     'stat --file-system -- "$0" && echo "$2" >"$1" && read -r found <"$1" && [ "$found" = "$2" ]';
   const command = existsSync(setting)

@@ -14,7 +14,7 @@ export function AppBackups({ application }: { application: string }) {
     (signal) => api.apps.listBackups({ application }, { signal }),
     `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
   );
-  // Scoped tokens may not list backups, so the section is hidden.
+  // Hide the section if the client's token may not list backups, as is the case for scoped tokens.
   if (isDenied) return null;
   return (
     <section>

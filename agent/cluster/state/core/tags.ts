@@ -22,7 +22,10 @@ export const TAG = {
   certificates: "acme",
   /** "1" if the agent has a program that answers DNS challenges. */
   dnsChallenges: "acme-dns",
-  /** Id of the store in which the node keeps its votes on the state of volumes. */
+  /**
+   * Tag with the id under which the node votes on the replicated state of volumes. The id belongs to the
+   * node's store of votes.
+   */
   voter: "vt",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
@@ -68,7 +71,10 @@ export const PROTOCOL_VERSION = String(FORMATS.protocol);
 
 /** Names of Serf user events and queries. */
 export const GOSSIP = {
-  /** Query of the upstream Go implementation. Both the query and its responses contain a `ClusterMessage`. */
+  /**
+   * Name of the gossip query that the upstream Go implementation sends. Both the query and its responses
+   * contain a `ClusterMessage`.
+   */
   query: "hypercore_query",
   /** State broadcast of the upstream Go implementation, which contains fragments of a `NodeStateResponse`. */
   stateBroadcast: "hypercore_state_broadcast",

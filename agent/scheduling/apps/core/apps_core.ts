@@ -295,8 +295,9 @@ export class AppsCore {
     }
     if (writer === this.#selfId) return true;
     if (!view.isLive(writer)) return isFirst();
-    // Do not take over if the node that stored the change is already rolling out a newer revision. That
-    // revision's record can arrive late, queued behind large file contents.
+    // Do not take control of the application if the node that changed it is already rolling out a newer
+    // revision. This node may simply not have received that revision's record yet, because it is queued
+    // behind large file contents.
     const isOvertaken = rollout?.writer === writer && rollout.counter > counter &&
       numberOf(rollout.value.revision) > numberOf(record.revision);
     if (isOvertaken && Math.abs(nowMs - rollout.atMs) < UNKNOWN_MS) return false;

@@ -34,8 +34,8 @@ export function keptReplicas(situation: Situation): DesiredReplica[] {
     const workload = situation.instances.get(id)?.workload;
     if (workload === undefined || situation.isStopped(id)) return false;
     const isFailingOver = workload.status === "starting" && workload.generation > 1n;
-    // Also keep a replica that is being restarted after a failed health check. The agent stopped it, so it
-    // has not crashed.
+    // Count a replica as running while it is restarted after a failed health check. The agent stopped it, so
+    // it has not crashed.
     const isInterrupted = workload.status === "backing-off" && workload.exitReason === "unhealthy";
     return isRunning(workload) || isFailingOver || isInterrupted;
   });

@@ -21,8 +21,9 @@ export type RestartStep =
    */
   | { kind: "rerun"; ids: string[] }
   /**
-   * `begin` restarts a replica, `wait` waits until it is ready, and `restart` does both. `takesOver` is set
-   * if the replica must then handle the requests of another replica that is restarted later.
+   * A step for one replica. `begin` starts its restart, `wait` waits until it is ready, and `restart` does
+   * both. `takesOver` is set if it must afterwards handle the requests of another replica, while that one is
+   * restarted.
    */
   | { kind: "begin" | "wait" | "restart"; replica: DesiredReplica; takesOver?: boolean };
 

@@ -21,7 +21,10 @@ export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
   takeOver?: Pick<TakeOver, "isLocal">;
   /** Whether the application does not exist yet. */
   isNew: boolean;
-  /** Whether root is switching the application to `--no-in-place` with this change. */
+  /**
+   * Whether this change is a deployment by root with `--no-in-place`, which switches the application from
+   * bind mounts of its project directory to copies of the files.
+   */
   leavesPlace: boolean;
   /** The application's record of host directories after the change. */
   folders: Pick<AppFolders, "home" | "volumes" | "rootMounts">;

@@ -98,7 +98,7 @@ export async function removeDamage(examined: CheckedRepository, suspects: readon
     }
   }
   await restic.run(["unlock"], examined);
-  // The newer name, `repair index`, needs restic 0.16.
+  // Use the old command name `rebuild-index`, because its replacement `repair index` needs restic 0.16.
   await restic.run(["rebuild-index"], {
     ...examined,
     files: without(files, ({ name }) => damaged.has(name)),

@@ -265,7 +265,7 @@ export interface Transaction {
 /** The number of a Paxos proposal. No two proposals have the same ballot. */
 export interface Ballot {
   round: number;
-  /** Random id of the proposer's operation. */
+  /** Random id of the operation that makes the proposal. It distinguishes ballots with the same `round`. */
   proposer: string;
 }
 

@@ -90,7 +90,10 @@ export interface StartedMigration {
    * Whether a service uses the host network, so that clients can reach it before the migration is complete.
    */
   isExposed: boolean;
-  /** Set once a rollback has found the application in the cluster and is about to remove it. */
+  /**
+   * Set once the rollback of a failed migration has found the application in the cluster, and is about to
+   * remove it.
+   */
   isDiscarded?: boolean;
 }
 

@@ -33,7 +33,8 @@ export function excludedDirectories(deployment: Mounting): string[] {
       throw refuse("overlaps neither the project nor a path that a service mounts");
     }
   }
-  // Also exclude `shared_folders`, to which several nodes write, as on a network file system.
+  // Never convert the paths in `shared_folders` to volumes either. Several nodes write to them, as on a
+  // network file system.
   const shared = binds.filter(({ mount }) => mount.pinned === false).map(({ path }) => path);
   return [...new Set([...rememberedExclusions(deployment), ...declared, ...resolved(shared, deployment)])];
 }

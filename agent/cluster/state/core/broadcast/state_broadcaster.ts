@@ -115,7 +115,7 @@ export class StateBroadcaster {
 
   /** Schedules a heartbeat to refute another node's suspicion that this node has failed. */
   refute(nowMs: number): void {
-    // If a refuting heartbeat is already scheduled, it answers this suspicion too.
+    // Schedule a heartbeat that refutes the suspicion, unless one is already scheduled.
     if (this.#refuteMs <= nowMs) this.#refuteMs = Math.max(nowMs, this.#refuteMs + REFUTE_MS);
     this.#beatMs = Math.min(this.#beatMs, this.#refuteMs);
   }
