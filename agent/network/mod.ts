@@ -27,9 +27,9 @@ import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 /**
- * When a node dies, the tunnel starts to refuse connections to it. First, however, it waits for the firewall
- * rules that instead hold back connections to workloads that will fail over. This is the timeout of that
- * wait, in milliseconds.
+ * After a node dies, connections to its workloads are refused, except that the firewall holds back those to
+ * workloads which will fail over. This is how long to wait for those firewall rules before starting to refuse
+ * connections, in milliseconds.
  */
 const HOLD_MS = 2_000;
 

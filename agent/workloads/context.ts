@@ -74,7 +74,10 @@ export interface WorkloadManagerOptions {
   secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */
   transfers: () => TransferPeers | undefined;
-  /** Returns the checks for replicas that write to a network share; undefined until this node has joined its cluster. */
+  /**
+   * Returns the object that keeps a replica which writes to a network share from running on two nodes at
+   * once. Returns undefined until this node has joined its cluster.
+   */
   shareWriters: () => ShareWriters | undefined;
   /** Checks that restic, the program for backups of volumes, is installed. */
   backupProgram: { require(): Promise<void> };
@@ -139,8 +142,8 @@ export interface WorkloadSleeper {
 /** Keeps a replica that writes to a network share from running on two nodes. The workload must be "starting". */
 export interface ShareWriters {
   /**
-   * Waits until all live members know of a new workload. Throws `unavailable` if one does not respond, if they are
-   * no majority, or if another node may be running the same replica.
+   * Waits until all live members know of a new workload. Throws `unavailable` if a live member does not
+   * respond, if the live members are not a majority, or if another node may be running the same replica.
    */
   announce(workload: Workload, signal: AbortSignal): Promise<void>;
   /**

@@ -140,7 +140,7 @@ function hasDefaultFile(cwd: string): boolean {
   try {
     return defaultFiles(cwd).length > 0;
   } catch (error) {
-    if (error instanceof Deno.errors.PermissionDenied) return false; // This happens in another user's home directory after `sudo -u`.
+    if (error instanceof Deno.errors.PermissionDenied) return false; // Treat an unreadable directory as having no Compose file. This happens after `sudo -u`, if the working directory is still another user's home.
     throw error;
   }
 }

@@ -43,7 +43,10 @@ interface PendingTargets {
   targets: string[];
 }
 
-/** Implements `ContainerEngine.replacedMounts`. */
+/**
+ * Returns the mounts of a running container whose source path now leads to different files than the container
+ * has mounted. Implements `ContainerEngine.replacedMounts`.
+ */
 export async function replacedMounts(
   context: Pick<EngineContext, "client" | "folders">,
   { container, record }: { container: Container; record: Pick<EngineRecord, "options" | "vm"> },

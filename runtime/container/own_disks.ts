@@ -227,8 +227,9 @@ export class OwnDisks {
   #overlay(id: string, snapshot: readonly Mount[]): Mount[] {
     const [{ type, source, options }] = snapshot;
     const dir = `${this.#path(id)}/layer`;
-    // The overlay's options for the lower layers. If the snapshotter does not use overlayfs, the snapshot is
-    // a directory with a full copy of the container image, and becomes the only lower layer.
+    // The overlayfs mount options for the read-only lower layers. With containerd's overlayfs snapshotter,
+    // reuse the snapshot's options. With another snapshotter, the snapshot is a directory with a full copy of
+    // the container image, and becomes the only lower layer.
     const kept = type === "overlay"
       ? options.filter((option) => !/^(upperdir|workdir)=/.test(option))
       : ["index=off", `lowerdir=${source}`];

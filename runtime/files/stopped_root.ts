@@ -6,8 +6,8 @@ import { openRoot, PathError } from "./foreign_trees.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
 /**
- * Mount point at which a stopped container's files are assembled. /sys exists on every machine, and contains
- * none of these files.
+ * Mount point at which a stopped container's file tree is assembled. /sys is used because it exists on every
+ * machine, and mounting over it hides none of the container's files.
  */
 const STAGE = "/sys";
 const READ_ONLY = "ro,nosuid,nodev,noexec";

@@ -87,7 +87,7 @@ export class PrivateNetworks implements AsyncDisposable {
   follow(cluster: NetworkCluster): void {
     this.#cluster = cluster;
     this.#closing.signal.addEventListener("abort", cluster.subnets.listen(() => this.changed()));
-    cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // rejects only on disposal
+    cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // Ignore a rejection, which happens only if this object is disposed.
     // The members of private networks that the previous agent knew are kept only until the current state of
     // each one's node has arrived. Poll for that, because no event fires if the state no longer contains the
     // member.

@@ -60,7 +60,10 @@ export class OffsiteRecords {
     if (this.isQuarantined) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
   }
 
-  /** Like {@linkcode settings}, but throws `not-found` without a target. `action` follows "Cannot" in the message. */
+  /**
+   * Returns the settings of offsite backups. Throws `not-found` if no offsite target is set, with a message
+   * that begins "Cannot `action`".
+   */
   required(action: string): Settings {
     const settings = this.settings();
     if (settings !== undefined) return settings;

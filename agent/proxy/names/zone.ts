@@ -129,9 +129,9 @@ export class Zone {
   }
 
   /**
-   * Returns the workloads that a DNS name refers to. If several applications use the name, only one
-   * application's workloads are returned. That application is the one with the oldest of the workloads that
-   * are most ready to accept connections.
+   * Returns the workloads that a DNS name refers to. If several applications use the name, returns the
+   * workloads of only one. To choose it, takes the workloads that are most ready to accept connections, and
+   * picks the application of the oldest among them.
    */
   #holders(name: string, isInCircle: (member: NetworkMember) => boolean): NetworkMember[] {
     const holders = this.#byName.get(name)?.filter(isInCircle) ?? [];

@@ -231,9 +231,9 @@ export class RouteTable {
 }
 
 /**
- * Carries the HTTP/2 flag over from the previous targets (`before`) to workloads and services that are now
- * temporarily unavailable. With this flag, the proxy holds a client's whole connection until it can be passed
- * through to the workload.
+ * Marks the temporarily unavailable workloads and services in `group` as speaking HTTP/2 if their previous
+ * routes (`before`) did. For such a target, the proxy holds a client's whole connection until it can be
+ * passed through to the workload.
  */
 function withProtocols(group: RouteGroup, before: readonly Target[]): RouteGroup {
   const keyOf = ({ hostPort, id }: Destination) => `${hostPort} ${id}`;

@@ -44,7 +44,11 @@ export function checkGrants(
   });
 }
 
-/** Implements `AppService.ChangeGrants`. Returns the grants of all applications, as allowlist entries. */
+/**
+ * Adds or removes applications' permissions to use the Docker socket or a network share. Only root may do
+ * this. Returns the resulting grants of all applications, as allowlist entries. Implements
+ * `AppService.ChangeGrants`.
+ */
 export async function changeGrants(
   { added, removed }: Pick<ChangeGrantsRequest, "added" | "removed">,
   { store, locks, nodeId, ...options }: Omit<GrantsContext, "core"> & ChangeOptions,

@@ -110,8 +110,8 @@ export class AppStates {
       renewedVolumes: this.#renewedVolumes(name, release),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
     }));
-    // Records arrive in any order, so this node may learn that a rollout has finished before it has received
-    // the revision.
+    // If the revision to show is missing, report the application as "rolling out". Records arrive in any
+    // order, so this node may learn that a rollout has finished before it has received the revision.
     const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
     const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
     const problems = status === undefined ? problemsOf(shown?.services ?? [], observed) : lasting;

@@ -183,8 +183,8 @@ export function applicationAddresses(name: string, services: readonly Service[])
     if (spec.ports.length > 0) add({ kind: "name", value: serviceLabel(name, service.name) }, service.name);
     for (const address of addressesOf(spec)) add(address, service.name);
   }
-  // A service without replicas keeps its routes. It may share them with another service, as the idle half of
-  // a blue-green pair does.
+  // A service without replicas keeps its domains, so reserve them too. Skip the check for duplicates, because
+  // an active service may have the same domains, as in a blue-green deployment.
   for (const service of services.filter((each) => !active.includes(each))) {
     for (const address of addressesOf(specOf(service)).filter(isOfDomain)) {
       owners.set(`${address.kind}/${address.value}`, { address, service: service.name });

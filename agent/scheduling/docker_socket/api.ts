@@ -95,7 +95,7 @@ export function dockerApi(options: DockerApiOptions): Hono {
     if (name === undefined) throw new RuntimeError("not-found", `network ${id} not found`);
     return c.json(networkOf(name));
   });
-  // Dashboards look up the name of each container's image.
+  // Serve this endpoint because Docker dashboards use it to look up the name of each container's image.
   app.get("/images/:id{.+}/json", (c) => {
     const id = c.req.param("id");
     const image = all().find(({ request }) => request.imageRef === id || request.imageDigest.endsWith(id))

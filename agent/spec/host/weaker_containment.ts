@@ -41,7 +41,8 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (newPrivileges) return named("security option", "no-new-privileges=false");
   const capability = capAdd.find((name) => !affectsOnlyContainer(name));
   if (capability !== undefined) return named("capability", capability);
-  // The CPU limit of a workload does not apply to real-time processes.
+  // Permission to use real-time priorities weakens the isolation, because a workload's CPU limit does not
+  // apply to real-time processes.
   if (ulimits.some(({ name, hard }) => name === "rtprio" && hard !== 0n)) return named("ulimit", "rtprio");
   // A runtime selected by its containerd name may run without a user namespace, and its options can name
   // files on the node.

@@ -25,8 +25,8 @@ export const MAX_PAUSED_SILENCE_MS = 3_000;
  */
 export const MAX_PAUSED_WAIT_MS = 5_000;
 /**
- * Number of pauses in which a backup tries to flush a busy disk image. If the last attempt fails too, its
- * snapshot is used anyway, with a warning.
+ * How many times a backup pauses the workloads in order to flush a busy disk image and take its snapshot. If
+ * the flush does not finish in the last attempt either, that snapshot is used anyway, with a warning.
  */
 export const MAX_SNAPSHOT_ATTEMPTS = 3;
 /**

@@ -160,8 +160,9 @@ export class CheckShell implements AsyncDisposable {
   }
 
   /**
-   * Starts a shell, or reattaches to an earlier agent's shell and waits for its last check to finish. Throws
-   * like {@linkcode ContainerEngine.exec}, including if the container has no `/bin/sh`.
+   * Starts the shell that runs a container's health checks. If an earlier agent has left one running,
+   * reattaches to it and waits for its last check to finish. Throws the errors of {@linkcode
+   * ContainerEngine.exec}, for example if the container has no `/bin/sh`.
    */
   static async open(
     engine: Pick<ContainerEngine, "exec">,

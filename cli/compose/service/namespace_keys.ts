@@ -8,7 +8,10 @@ import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../val
 import { networkNameOf } from "./network_keys.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 
-/** Devices that are open to all users of a node by default, so that a service can use them from its user namespace. */
+/**
+ * Matches the devices that all users of a node may open by default. A service can use these devices even
+ * though it runs in a user namespace.
+ */
 const OPEN_DEVICES = /^\/dev\/(net\/tun|fuse|null|zero|full|u?random)(:|$)/;
 
 /**

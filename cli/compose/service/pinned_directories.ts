@@ -17,7 +17,8 @@ export function readSharedDirectories(value: Value, { template, section, service
     const path = posix.resolve("/", textOf(item));
     const targets = entries.filter(({ source }) => source === textOf(item)).map(({ target }) => target);
     const mounts = template.mounts.filter(({ type, source, target }) =>
-      // An external volume may turn out to be a share; see cli/commands/apps/project/external_shares.ts.
+      // Treat an external volume like a network share, because it may later be resolved to one; see
+      // cli/commands/apps/project/external_shares.ts.
       type === "share" || service.externalVolumes.includes(source)
         ? targets.includes(target)
         : type === "bind" && source === path

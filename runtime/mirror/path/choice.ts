@@ -43,7 +43,10 @@ const FIRST_UNRELEASED_PATCH = 50;
 
 const REFUSES_FLAG = "does not support synchronous files (chattr +S) or holes";
 
-/** Reason for slower commits: the primary's own image does not support synchronous writes or holes. */
+/**
+ * Reason why a mirrored volume's commits are slower: the file system that stores the primary's disk image
+ * does not support synchronous writes or holes.
+ */
 export const SLOW_IMAGE: Blocker = { reason: `the file system of its node ${REFUSES_FLAG}` };
 /** Reason for slower commits: FUSE cannot be limited to one write at a time. */
 export const NO_FUSE_CONTROL: Blocker = {

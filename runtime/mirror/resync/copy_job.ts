@@ -14,8 +14,8 @@ import type { Slice } from "./transfer.ts";
  */
 const WORKERS = 12;
 /**
- * How long a wait for a job may occupy the daemon's monitor before other callers get their turn, in
- * milliseconds.
+ * How long a wait for a QEMU copy job may occupy the daemon's QMP connection before other callers can use it,
+ * in milliseconds.
  */
 const TURN_MS = 200;
 const BITMAP = "slice";

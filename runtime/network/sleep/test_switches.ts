@@ -1,4 +1,5 @@
-// Further steps of gates_e2e_test.ts, which also run in the node's network namespace.
+// A script with further steps of the test gates_e2e_test.ts, which checks that connections to a temporarily
+// unavailable service are held back. It runs in the test node's network namespace.
 import assert from "node:assert/strict";
 import { until } from "../../../tests/support/until.ts";
 import { runCommand } from "../../lib/command.ts";

@@ -18,7 +18,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   stalled: "bad",
   failed: "bad",
   unreachable: "bad",
-  // Results of `hypercore check`
+  // Statuses of the results of `hypercore check`
   warning: "warn",
   critical: "bad",
   // Statuses of nodes

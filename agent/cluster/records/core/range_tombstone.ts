@@ -125,9 +125,9 @@ export class RangeTombstone {
    * Returns whether a version of a record counts as deleted by this range tombstone, which summarizes many
    * individual tombstones.
    *
-   * A version does not count as deleted merely because the node that created the range tombstone lacked it. A
-   * record that was written while that node was offline has a counter beyond `horizon`. An older record that
-   * the node missed or lost is not in the Bloom filter of removed keys.
+   * A record that the range tombstone's creator never saw is not mistaken for a deleted one. If the record is
+   * newer, its counter is above the highest deleted counter (`horizon`). If it is older, its key is not in
+   * the Bloom filter of removed keys.
    */
   covers({ key, version: { counter, writer } }: Revision): boolean {
     const { kind, horizon, removed, kept } = this;

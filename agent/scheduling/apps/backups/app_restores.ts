@@ -53,7 +53,10 @@ export interface RestoreRequest extends OnBehalf, Source {
   client?: Principal;
 }
 
-/** Result of a restore of an application. See `RestoreAppResponse`. */
+/**
+ * Result of restoring an application's volumes from a backup. The fields are documented in the protobuf
+ * message `RestoreAppResponse`.
+ */
 export interface AppRestore {
   /** Time of the restore point that was restored, in milliseconds since the epoch. */
   atMs: number;

@@ -156,8 +156,8 @@ export class RestorePoints {
         .map((each) => [each.atMs, each]),
     );
     const byTime = Map.groupBy(histories.flatMap(({ backups }) => backups), ({ atMs }) => atMs);
-    // While an application is down, a backup that contains only external volumes does not count as one of the
-    // application's restore points.
+    // Find the volumes that the application owns or is using. A backup that contains none of them, such as
+    // one of only external volumes while the application is down, is not one of its restore points.
     const ownIds = histories.filter(({ isOwned, state }) => isOwned || state === "used").map(({ id }) => id);
     const isOwn = ({ atMs }: { atMs: number }) =>
       byTime.get(atMs)!.some(({ id, required }) => ownIds.includes(id) || required !== undefined);

@@ -114,8 +114,8 @@ export class StoppedServices {
   #isIdle(replica: ReplicaImage): boolean {
     const { store, core } = this.#options;
     const { id, instance, isDesired } = replica;
-    // Unless the rollout record lists the replica as stopped, the controller would start it after a failed
-    // update or after the loss of its node.
+    // Whether the rollout record lists the replica as stopped. If it does not, the application's controller
+    // would start the replica again after a failed update or the loss of its node.
     const isRecorded = store.rollout(this.#application)?.value.suspendedIds.includes(id) === true;
     if (instance === undefined) return isRecorded || this.#hasCompleted(replica) || !this.#serves();
     if (instance.workload.status !== "stopped") return hasEnded(instance.workload);

@@ -31,8 +31,8 @@ export interface Offer {
   /** Id of the restored copy of the volume on its primary node. */
   copyId: string;
   /**
-   * `atMs` is the time of the restored backup. `untilMs` is an upper bound on the times of the replaced
-   * data's backups. Both are in milliseconds since 1970.
+   * `atMs` is the time of the backup that is restored. `untilMs` is a time no earlier than any backup of the
+   * data that the restore replaces. Both are in milliseconds since 1970.
    */
   atMs: number;
   untilMs: number;

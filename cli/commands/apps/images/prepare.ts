@@ -24,7 +24,10 @@ export interface Preparation extends DeployFields {
   /** Names of the services to deploy. Empty means all services. */
   services?: string[];
   copies?: number;
-  /** See `DeployRequest.pending_paths`. */
+  /**
+   * Host paths of bind mounts that the command will create or allow before it deploys, so that the validation
+   * need not find them yet. See `DeployRequest.pending_paths`.
+   */
   pendingPaths?: string[];
   /** See `DeployRequest.pending_grants`. */
   pendingGrants?: string[];

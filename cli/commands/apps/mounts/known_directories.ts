@@ -1,4 +1,4 @@
-/** What the cluster and this node have recorded about a project's directories. */
+/** Looks up what the cluster and this node have recorded about a project's host directories. */
 
 import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
