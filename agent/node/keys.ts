@@ -63,7 +63,8 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   const loadRing = () => gossipKeys({ dataDir, given: cluster.key, insecure, isLocal });
   const secrets = await ClusterSecrets.open(dataDir);
   if (secrets.exist) {
-    // The key from the command line may have been rotated since, so a stored one takes precedence.
+    // Prefer the stored gossip keys to the key from the command line. The cluster may have rotated its key
+    // since the command line was written.
     const given = await hasGossipKeys(dataDir) ? undefined : cluster.key;
     const ring = await gossipKeys({ dataDir, given, insecure: false, isLocal: false });
     return { ring, secrets, mayHaveRunOpen: insecure && cluster.joinToken === undefined };

@@ -91,8 +91,8 @@ export const MAX_BOOT_MS = 600_000;
 export const MAX_GRACE_MS = 600_000;
 /**
  * Timeout for draining in-flight requests before a workload's process receives the stop signal, in
- * milliseconds. The proxy holds new requests for twice this time during a restart, so the other half is left
- * for the stop and the next start.
+ * milliseconds. It is half of the time for which the proxy holds new requests during a restart. The other
+ * half remains for stopping and starting the process.
  */
 export const MAX_DRAIN_MS = 15_000;
 /** Default grace period of a stop, in milliseconds. */

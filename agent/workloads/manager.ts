@@ -108,7 +108,10 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.options.volumes.findSources(paths, application);
   }
 
-  /** Checks several spawn requests at once; see {@linkcode preview}. */
+  /**
+   * Returns which of several spawn requests this node would admit, and its remaining capacity. Creates
+   * nothing. See {@linkcode preview}.
+   */
   preview(request: PreviewRequest, pendingGrants?: readonly string[]): Promise<PreviewResponse> {
     return preview(this.#context, request, pendingGrants);
   }

@@ -68,8 +68,9 @@ export class DockerSockets implements AsyncDisposable {
     const path = this.path(id);
     await this.#listen(id, path);
     this.#calls.bind(path, path);
-    // Make the socket's mount private first, which detaches it from the propagation of its parent mount.
-    // Sockets that are mounted on top of it later then propagate only to the container.
+    // Make the socket's mount private and then shared, which gives it a propagation group of its own. A
+    // replacement socket that is later mounted on top of it then appears only in the container, and not in
+    // other mount namespaces.
     this.#calls.makePrivate(path);
     this.#calls.share(path);
   }

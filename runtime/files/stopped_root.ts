@@ -48,7 +48,8 @@ export async function openStoppedRoot(
       if (!(error instanceof PathError && error.code === "not-found")) throw error;
     }
   }
-  // Move the tree to /, so that `..` cannot lead out of it.
+  // Move the container's mounted file tree to / in the private mount namespace, so that `..` cannot lead out
+  // of the tree.
   await mount(pid, ["--move", STAGE, "/"]);
   return hostRoot((path) => root.openInRoot(path), { opened: stack.move() });
 }

@@ -4,8 +4,8 @@ import type { Command } from "../volumes/sandbox.ts";
 import { MemoryCgroup } from "./cgroup.ts";
 
 /**
- * Shell script that runs a command in the cgroup `$0`. systemd does not stop the command there when the agent
- * exits, so `--pdeathsig` makes the kernel kill it.
+ * Shell script that runs a command in the cgroup `$0`. That cgroup is outside the agent's service, so systemd
+ * does not stop the command when the agent exits. `--pdeathsig` makes the kernel kill it instead.
  */
 const ENTER = /* sh */ 'mkdir -p "$0" && echo 0 >"$0/cgroup.procs" && exec setpriv --pdeathsig KILL "$@"';
 

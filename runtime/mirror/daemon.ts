@@ -112,7 +112,10 @@ export class Daemon {
     this.#pidFile = `${this.dir}/pid-${bootId()}`;
   }
 
-  /** Whether the daemon was started since the machine booted, and has not been removed. */
+  /**
+   * Whether the daemon has a pid file from the current boot. It has one from its start until it is removed,
+   * even if its process has exited.
+   */
   get wasStarted(): boolean {
     return existsSync(this.#pidFile);
   }

@@ -36,10 +36,11 @@ export const PUBLISHED_BIT = 0x1000_0000;
 export const OPEN_PORT_MARK = "0x6863";
 
 /**
- * nft statement that marks a connection as allowed to reach a container or the tunnel. The isolation table
- * drops unmarked connections at the priority `filter - 10` of the hooks forward and output, so use the
- * statement before that. If it is used in prerouting before `mangle`, it also lets a container connect to an
- * address of its node.
+ * nft statement that marks a connection as allowed to reach a container or the tunnel.
+ *
+ * Use it in a chain that runs before the priority `filter - 10` of the hooks forward and output, where
+ * unmarked connections are dropped. In prerouting before `mangle`, it also allows a container to connect to
+ * an address of its own node.
  */
 export const ADMIT = `ct mark set ct mark | ${ADMITTED_BIT}`;
 /**

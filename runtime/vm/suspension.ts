@@ -38,7 +38,10 @@ export interface Origin {
   memoryBytes?: number;
   /** Fingerprints of the executables of the VMM and virtiofsd, by path. */
   programs: Record<string, string | undefined>;
-  /** Hashes of the virtual machine's {@linkcode StartInputs}. */
+  /**
+   * Hashes of the inputs with which the virtual machine was started, such as its environment variables. See
+   * {@linkcode StartInputs}.
+   */
   inputs: string[];
 }
 

@@ -135,9 +135,9 @@ export function managedMounts(table = readMountTable()): ManagedMount[] {
 }
 
 /**
- * Returns whether a mount on top of a managed directory's placeholder mount may show the files of its volume,
- * and is not a disk that someone mounted there. The two differ because a volume's files are always a
- * subdirectory of their file system, never its root.
+ * Returns whether a mount at a managed directory may be that of the directory's volume, rather than a disk
+ * that someone mounted there. A volume's mount always shows a subdirectory of a file system, whereas a disk's
+ * mount shows the root.
  */
 export function mayBeLive(mount: HostMount): boolean {
   return mount.root !== "/" && !honorsSetuidOrDevices(mount);

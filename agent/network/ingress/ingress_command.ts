@@ -4,7 +4,10 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { COMMAND_TIMEOUT_MS, MAX_PROBLEM_LENGTH } from "./core/limits.ts";
 
-/** How long after the program's timeout the agent kills the supervisor script, in milliseconds. */
+/**
+ * A supervisor script enforces the timeout of the operator's ingress command. If the script is still running
+ * this many milliseconds after that timeout, the agent kills the script.
+ */
 const GRACE_MS = 1_000;
 /** The execute bits of a file mode, for owner, group and others. */
 const EXECUTABLE = 0o111;

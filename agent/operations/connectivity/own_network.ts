@@ -51,7 +51,10 @@ export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost"
   subnets: Pick<Subnets, "of">;
 }
 
-/** This node's part in network checks; see `ConnectivityPeerService`. */
+/**
+ * Performs this node's part when `hypercore check` tests the network: opens ports for other nodes to probe,
+ * sends probes, and reads the firewall. See `ConnectivityPeerService`.
+ */
 export class OwnNetwork implements AsyncDisposable {
   readonly #options: OwnNetworkOptions;
   readonly #targets: OpenTargets;

@@ -131,9 +131,9 @@ export class Forwarder {
   }
 
   /**
-   * Closes the socket of a request to an upstream name server after another server has answered the query.
-   * One request per server is left open briefly. Otherwise the forwarder would never see a slower server's
-   * response, and never learn that the server works again.
+   * Ends a DNS request to an upstream name server after another server has already answered the query. One
+   * such request per server stays open a little longer. Otherwise a slow server's response would never be
+   * seen, and the server would count as down forever.
    */
   #release(exchange: Exchange): void {
     if (this.#lingering.has(exchange.key)) return exchange.cancel();

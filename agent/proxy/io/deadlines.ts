@@ -1,4 +1,7 @@
-/** An object with a timeout. The owner postpones `deadlineMs` whenever there is progress. */
+/**
+ * An object that has a deadline, such as a connection with an idle timeout. The object postpones its
+ * `deadlineMs` whenever it makes progress.
+ */
 export interface Watched {
   /**
    * Deadline in milliseconds, on the clock of {@linkcode Deadlines.nowMs}. Infinity if there is no deadline.

@@ -12,7 +12,10 @@ export const CALL_MS = 120_000;
 export class ProxyProcess {
   constructor(readonly child: ProxyChild, readonly link: Link<HostCalls>, private readonly hangMs: number) {}
 
-  /** Like {@linkcode Link.call}, but closes the link if the process hangs. */
+  /**
+   * Calls a method in the proxy process, with a timeout. Closes the RPC link if the process hangs. See
+   * {@linkcode Link.call}.
+   */
   call<Name extends keyof HostCalls>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>): Promise<unknown> {
     const timeoutMs = name === "ping" ? this.hangMs : CALL_MS;
     return this.link.callWithin({ timeoutMs, starvedMs: this.child.starvedMs }, name, ...args);

@@ -93,8 +93,9 @@ export class Relays {
       client,
       { protocol: "tcp", poolUser: poolUserOf(ends) },
       async (relay) => {
-        // Read the setting only once, so that the source address and the PROXY header are chosen
-        // consistently. Servers accept the header only from source addresses that they trust.
+        // Read once whether the port uses the PROXY protocol, so that the choice of the source address and
+        // the sending of the PROXY header cannot disagree. Servers accept that header only from source
+        // addresses that they trust.
         const { hasProxyProtocol } = ends.find();
         const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
         const workload = await this.#connectSoon(

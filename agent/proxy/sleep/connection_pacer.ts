@@ -20,7 +20,10 @@ export const FIRST_HANDSHAKE_MS = 50;
 export class ConnectionPacer {
   readonly #handshakes = new Map<number, Semaphore>();
 
-  /** `untilMs` is the time at which connections to the workload stop being limited, on a monotonic clock. */
+  /**
+   * `untilMs` is the time until which the number of concurrent TCP handshakes with the workload is limited,
+   * on a monotonic clock.
+   */
   constructor(readonly untilMs: number) {}
 
   /**

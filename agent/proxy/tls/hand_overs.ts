@@ -3,7 +3,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
 export interface HandOversOptions {
-  /** Time for which replaced listeners stay open, milliseconds. */
+  /** How long the old TLS listeners stay open after new ones have replaced them, in milliseconds. */
   openMs: number;
   /** Serializes an action with all other changes to the workers. */
   serially(action: () => Promise<void>): Promise<void>;

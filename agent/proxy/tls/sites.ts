@@ -100,8 +100,8 @@ export class Sites {
    */
   mayAnswer({ hostPort, secure, hop }: { hostPort: number; secure: boolean; hop?: unknown }): boolean {
     if (hop) return false;
-    // ACME challenges are answered over TLS too, because a load balancer in front may redirect the
-    // authority's requests to HTTPS.
+    // Over TLS, the proxy itself answers redirects and ACME challenges. Challenges normally arrive over plain
+    // HTTP, but a load balancer in front of the proxy may redirect them to HTTPS.
     if (secure) return this.#hasRedirects || this.challenges.size > 0;
     return this.#certificates.size + this.challenges.size > 0 && this.#options.plainPorts.includes(hostPort);
   }

@@ -378,8 +378,8 @@ export class Exchange {
     const reason = this.route.isHttp2
       ? "the workload, which speaks HTTP/2, does not respond to HTTP/1.1"
       : "the workload closed the connection before it responded";
-    // If another node's proxy has forwarded this request, it is told this reason for the failure, so that it
-    // can try another upstream. The reason is sent only for a request without side effects.
+    // If this request came from another node's proxy, tell that proxy why it failed, so that it can try
+    // another upstream. Do so only for a request without side effects, which is safe to repeat.
     const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
       cause,

@@ -252,8 +252,8 @@ export async function* followRemoval(
   look();
   yield { event: { case: "plan", value: plan } };
   for (let record; (record = sources.store.record(name))?.isRemoving; look()) {
-    // Read this setting again each time, because another client can change it while the application is being
-    // removed.
+    // Read at each poll whether the removal also deletes the volumes, because another client can change that
+    // while the application is being removed.
     removesVolumes = record.removesVolumes;
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();

@@ -107,8 +107,9 @@ export class Containers {
       const { owner, slot, workloadId } = description;
       const siblings = byOwner.get(owner) ?? [];
       const instance = currentInstance(siblings, description);
-      // Right after a restart, this agent knows the services of a node whose agent is down only from the list
-      // that the previous agent saved. Count them as temporarily unavailable.
+      // A service is "awaited" if this agent has just restarted and knows it only from a list that the
+      // previous agent saved, because the agent on the service's node is down. Report such a service as
+      // temporarily unavailable.
       const availability = siblings.length === 0 && awaited.has(owner)
         ? "switching"
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);

@@ -122,7 +122,10 @@ export class BackupRuns {
     });
   }
 
-  /** Writes the snapshots, and agrees with the other participating nodes on the restore point's time. */
+  /**
+   * Backs up the volumes into their repositories as restic snapshots. Agrees with the other nodes in this
+   * backup on the time of the restore point.
+   */
   #copy(
     open: readonly OpenRepository[],
     { task, participant, dating }: { task: BackupTask; participant: Participant; dating: TimeCorrections },

@@ -88,7 +88,10 @@ export interface VolumeHistory {
   id: string;
   name: string;
   createdAtMs: number;
-  /** Whether a restore point is incomplete without a volume of this name, unless the volume was created later. */
+  /**
+   * Whether every restore point must include a volume with this name to count as complete. Restore points
+   * from before the volume's creation are exempt.
+   */
   isRequired: boolean;
   backups: readonly {
     atMs: number;

@@ -324,8 +324,9 @@ export async function mirrorRepository(
     const wanted = new Map<string, number>();
     for await (const { name, size } of files.list(type, signal)) wanted.set(name, size);
     for await (const { name, size } of own.list(type)) {
-      // Equal name and size mean equal content, because names are content hashes. The exception is `config`,
-      // whose name and size never change.
+      // Skip a file that already exists locally with the same name and size, because restic names files after
+      // the hash of their content. Always copy the file `config`, whose name and size stay the same when its
+      // content changes.
       if (type !== "config" && wanted.get(name) === size) wanted.delete(name);
       else if (!wanted.has(name) && !isNeeded({ type, name })) extra.push({ type, name });
     }

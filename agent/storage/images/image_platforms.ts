@@ -42,9 +42,9 @@ export class ImagePlatforms {
   }
 
   /**
-   * Throws `precondition` if no variant of an image is available for this node's CPU. Does not throw if a
-   * slow registry has not answered yet. Does not throw either if all nodes have the same architecture,
-   * because no other node could run the image instead.
+   * Throws `precondition` if an image has no variant for this node's CPU, so that the workload is placed on
+   * another node. Skips the check if all nodes have the same architecture. Passes if the registry does not
+   * answer quickly.
    */
   async check(image: { imageRef: string; imageDigest: string }): Promise<void> {
     const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);

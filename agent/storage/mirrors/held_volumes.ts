@@ -19,7 +19,10 @@ export class HeldVolumes implements AsyncDisposable {
   readonly #volumes = new Map<string, HeldVolume>();
   /** Operations that are still finishing for volumes that this node no longer supervises. */
   readonly #ending = new Set<Promise<void>>();
-  /** The timer that drives all volumes. It is started with the first volume. */
+  /**
+   * The timer that triggers the periodic work on all supervised volumes. It is started when the first volume
+   * is added.
+   */
   #ticks: Disposable | undefined;
   #isClosed = false;
 

@@ -298,9 +298,9 @@ export class Repairs {
       differences.set(mirror.id, blocks);
       await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
-    // Let a majority of the copies decide which one is wrong only if no earlier damage is unresolved. A
-    // mirror that was created since that damage merely repeats the primary's data, so its agreement proves
-    // nothing.
+    // If the copies differ, a majority of equal copies normally decides which one is wrong. Do not use a
+    // majority while earlier damage is unresolved. A mirror that was created after that damage is a copy of
+    // the primary's data, so its agreement with the primary proves nothing.
     const { outvoted, undecided } = isRoutine
       ? verdictOf(differences)
       : { outvoted: [] as string[], undecided: new Set([...differences.values()].flat()).size };

@@ -190,8 +190,8 @@ export class Takeovers {
     const { nodes, groups } = this.#context;
     await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
-    // Confirm that the workloads are still stopped on the old primary. If they resume after this check,
-    // mounting the volumes there changes their epoch, which makes the takeover below fail safely.
+    // Confirm that the workloads are still stopped on the old primary. It is safe if they restart there after
+    // this check: mounting the volumes increases their epoch, and the takeover below then fails.
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });

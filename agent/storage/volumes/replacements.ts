@@ -102,8 +102,9 @@ export class Replacements {
   }
 
   /**
-   * Writes the restored copies next to the volumes, which remain in use, and creates mirrors for disk images.
-   * Dispose of `kept` when the restore has finished. Throws the errors of {@linkcode check}.
+   * Writes the data of a restore to a staging directory, while the volumes remain in use. Creates mirrors of
+   * the restored data if it is a disk image. Dispose of `kept` when the restore has finished. Throws the
+   * errors of {@linkcode check}.
    */
   async stage(
     restores: readonly Restore[],

@@ -112,7 +112,10 @@ export class HealthWait {
   #progressAtMs = 0;
   #progress = 0;
 
-  /** `stableMs` is how long the checks must find no blockers, in milliseconds. */
+  /**
+   * `stableMs` is how long the cluster's health checks must find no problem before the upgrade continues, in
+   * milliseconds.
+   */
   constructor(private readonly stableMs: number) {}
 
   /**

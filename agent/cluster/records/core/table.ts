@@ -31,8 +31,8 @@ export class RecordTable {
   /** Records and tombstones, in the order of their arrival. */
   readonly #records = new Map<string, SignedRecord>();
   /**
-   * The records and tombstones of each hash bucket. A bucket is subdivided into parts, and each record maps
-   * to the index of its part.
+   * The records and tombstones, divided into buckets by hash for the comparison with other members. Each
+   * bucket is divided further into parts, and maps each of its records to the index of the record's part.
    */
   readonly #inBuckets = Array.from({ length: BUCKETS }, () => new Map<SignedRecord, number>());
   readonly #values = new PrefixIndex<SignedRecord>();

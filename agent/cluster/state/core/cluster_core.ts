@@ -260,9 +260,11 @@ export class ClusterCore {
   /**
    * Handles a member's report of the incarnation number that it has stored for this node.
    *
-   * A number higher than this node's own came from a clone of this machine, and the member would keep the
-   * clone's state forever. So this node raises its incarnation above it. The report is not signed, so a
-   * number beyond the current time, which is what a restart would use, is ignored.
+   * If that number is higher than this node's own, it came from a clone of this machine. The member would
+   * then ignore this node's states as outdated, so this node raises its incarnation above the number.
+   *
+   * Incarnations are normally start times. A number in the future is ignored, because the report is not
+   * signed and could be forged.
    */
   knownAs(nowMs: number, incarnation: bigint): ClusterEffect[] {
     const { own } = this.#context;

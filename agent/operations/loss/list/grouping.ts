@@ -27,8 +27,8 @@ export function causesOf(findings: readonly Finding[]): Cause[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
   const roots = new Set(findings.filter(({ cause }) => cause === "").map(keyOf));
   const byCause = Map.groupBy(findings, ({ cause }) => roots.has(cause) ? cause : "");
-  // Group the reports of unreachable nodes even if their severity differs. A node with volumes is rated worse
-  // than one without, but the cause is the same.
+  // Findings are grouped by severity and text. Ignore the severity for unreachable nodes: a node with volumes
+  // gets a higher severity than one without, but both should appear in one group.
   const kindOf = (each: Finding) => `${each.topic === "unreachable" ? "" : each.status} ${likenessOf(each)}`;
   return groupSimilar(byCause.get("") ?? [], kindOf).map((like) => {
     const effects = like.flatMap((each) => byCause.get(keyOf(each)) ?? []);

@@ -320,8 +320,8 @@ function followNodes(situation: Situation): AppStep[] {
 }
 
 /**
- * Returns whether a missing global replica should start: its node is live and not cordoned, and the service's
- * other replicas are not all stopped.
+ * Returns whether a missing replica of a global service, which runs on every node, should be started. Its
+ * node must be live and not cordoned. It is not started if all existing replicas of the service are stopped.
  */
 function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: DesiredReplica): boolean {
   const statuses = new Set(release.replicaIds.flatMap((id) => instances.get(id)?.workload.status ?? []));

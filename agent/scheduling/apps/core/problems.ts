@@ -95,8 +95,8 @@ export function isOnlyUnhealthy({ isLive, impairment, workload }: ListedInstance
 }
 
 /**
- * Returns the ids of a service's replicas that are unavailable or fail to wake up. During an update, each new
- * replica that already serves makes up for one of these, which is then left out.
+ * Returns the ids of a service's replicas that are unavailable or fail to wake up. During an update, one id
+ * is dropped from the result for each new replica that already serves requests.
  */
 export function unavailableIds(
   { service, replicaIds }: Pick<ServiceRelease, "service" | "replicaIds">,

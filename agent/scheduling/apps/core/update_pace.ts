@@ -19,9 +19,10 @@ export interface Pace {
 }
 
 /**
- * Returns the number of lanes in a service's rolling update. A lane is an old replica and its successor. If
- * the update also scales the service, the extra replicas are distributed over the lanes. Returns 0 if the
- * service cannot have a rolling update, for example because two versions cannot run together.
+ * A rolling update replaces a service's replicas in groups, called lanes. Each lane has an old replica and
+ * its successor, plus a share of any extra replicas if the update also scales the service. Returns the number
+ * of lanes, or 0 if the service cannot have a rolling update, for example because two versions cannot run
+ * together.
  */
 export function laneCount(name: string, revisions: readonly (AppRevision | undefined)[]): number {
   return Math.min(...revisions.map((revision) => {

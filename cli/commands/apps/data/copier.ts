@@ -52,8 +52,9 @@ export async function planTransfers(
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
     const settings = {
-      // If only one copy of the volume is wanted, send 0, which means unset. An explicit 1 would also remove
-      // the mirrors of the other volumes that the same services mount.
+      // If only one copy of the volume is wanted, send 0, which means unset. Volumes that are mounted
+      // together share their number of copies, so an explicit 1 would remove the mirrors of the services'
+      // other volumes.
       copies: copies > 1 ? copies : 0,
       minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),

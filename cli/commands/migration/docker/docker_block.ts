@@ -35,8 +35,9 @@ import { serviceWithOtherVersion } from "./versions.ts";
 const NETWORK = "moved-to-hypercore";
 const SUFFIX = "-moved";
 /**
- * Suffix in the name of a placeholder container that keeps Docker from starting a migrated service. It is
- * used until the real container has stopped and released the name.
+ * Temporary suffix in the name of a placeholder container. The placeholder keeps Docker from starting a
+ * migrated service by taking the name of the service's container. It has this suffix until that container has
+ * stopped and released the name.
  */
 const SPARE_SUFFIX = "-placeholder";
 /**

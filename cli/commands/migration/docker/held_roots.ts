@@ -23,7 +23,8 @@ export async function holdRoots(
   if (roots.length === 0) return stack;
   let child: Deno.ChildProcess;
   try {
-    // Hold the directories in a child process, because closing them blocks until the sync is complete.
+    // Keep the containers' root directories open in a child process, not in this one. Closing them later
+    // blocks until the file system has been synced, which would stall this command.
     const args = ["-e", HOLD, "--", ...roots];
     child = new Deno.Command("perl", { args, stdin: "piped", stdout: "piped", stderr: "null" }).spawn();
   } catch {

@@ -187,9 +187,8 @@ export class StateTracker {
   learned(update: StateUpdate, from: string): void {
     const outcome = this.#take(update, "relay");
     this.#compareRecords(update.state?.node?.id ?? "", update.records);
-    // Process the workload tombstones that come with the relayed state. These are only the most recently
-    // added ones. The rest arrive with the relaying peer's own state, which lists all tombstones that the
-    // peer knows.
+    // Apply the tombstones of stopped workloads that the peer has attached to the relayed state. It attaches
+    // only its newest tombstones. The others arrive later with the peer's own state.
     if (outcome.kind !== "refused") this.#onTombstones(update.knownTombstones, from);
   }
 

@@ -394,7 +394,10 @@ export class FailureDetector {
     watch.stepMs = this.#nextMs = this.#context.nowMs;
   }
 
-  /** Marks a node as stale. `deadMs` is the time from which the node counts as failed. */
+  /**
+   * Marks another node as stale, which means that its agent no longer responds. `deadMs` is the time from
+   * which the node counts as failed.
+   */
   #markStale(view: NodeView, deadMs: number, machine?: { isSilent: boolean }): void {
     const { nowMs, table } = this.#context;
     this.#watches.delete(view.id);

@@ -86,8 +86,9 @@ export class Witnesses {
       // reachable, because they may be outdated.
       for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
     }
-    // Prefer to ask nodes that have already confirmed another failure. The connections to them are open, and
-    // opening a new one costs far more than asking a question.
+    // Choose the nodes to ask whether they can reach the suspected nodes. Prefer those that have recently
+    // confirmed another node's failure, because connections to them are already open, and opening a
+    // connection is the expensive part.
     const confirming = [...this.#cases].filter(([id]) => !about.includes(id)).map(([, { answers }]) =>
       answers
     );

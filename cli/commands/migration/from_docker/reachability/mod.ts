@@ -94,8 +94,8 @@ export async function planReachability(
     }
   }
   const losses = hostLosses(clients, {
-    // List this machine's ports only if the workloads will run here. On another machine, they reach this one
-    // like any remote client.
+    // List the ports on this machine only if the workloads will run here. If they run on another machine,
+    // they connect to this one like any remote client, so the rules for local workloads do not apply.
     ports: isLocal ? await remainingPorts(machine, migration) : [],
     allowedPorts: rootAccess(migration)?.allowedPorts() ?? [],
     vanishingAddresses: migration.networks
