@@ -34,8 +34,8 @@ const MAX_WRITE_PER_POLL: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
  */
 export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
 /**
- * Minimum interval between measurements of a workload, as a multiple of how long the last one took: after a
- * drop in free space, and for routine measurements.
+ * Minimum interval between two measurements of a workload's disk usage, as a multiple of how long the last
+ * one took. `FAST_FACTOR` applies after the disk's free space has dropped, and `SLOW_FACTOR` otherwise.
  */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
 /**

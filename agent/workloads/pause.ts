@@ -56,8 +56,8 @@ export async function whilePaused(
       reason = ` any longer: the limit is ${MAX_PAUSE_MS / 1000} s`;
       await pauseAll(context, [first, ...others], { work, signal });
     };
-    // Pause no workload until the pending operations on all of them have finished, because an image pull can
-    // take minutes.
+    // Wait until every one of the workloads has finished its pending operations before pausing any. Otherwise
+    // one could stay paused for minutes while another pulls an image.
     const enter = (at: number): Promise<void> =>
       at === others.length ? pause() : whileIdle(others[at], () => enter(at + 1), signal);
     try {

@@ -80,9 +80,9 @@ export interface ComposeApplication {
    */
   ownIfNew: readonly ExternalAccess[];
   /**
-   * The application and its volumes, networks and secrets, if the application is named after the project
-   * directory. The user must consent to their use only if a workload could have renamed that directory, and
-   * thereby chosen which application is meant.
+   * The application and its volumes, networks and secrets, if the application's name comes from the project
+   * directory's name. A workload that can rename that directory could make the project use another
+   * application's resources, so in that case the user must consent to their use.
    */
   ownByDirectory: readonly ExternalAccess[];
   /**

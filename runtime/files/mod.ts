@@ -106,8 +106,8 @@ export class ContainerFiles implements FileAccess {
     using running = this.#whileRunning(id, signal);
     try {
       const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner"];
-      // `--no-same-permissions` drops the setuid, setgid and sticky bits. With the umask 0, it keeps all
-      // other bits.
+      // If the container can write to a host directory, make tar drop the setuid, setgid and sticky bits.
+      // `--no-same-permissions` with the umask 0 does that, and keeps all other bits.
       args.push(root.writesToNode ? "--no-same-permissions" : "--same-permissions");
       // Existing directories keep their owner and mode, and links to directories are followed within the container.
       args.push("--no-overwrite-dir", "--keep-directory-symlink");

@@ -113,7 +113,8 @@ export class StallGuard implements Disposable {
   async guard<T>(promise: Promise<T>): Promise<T> {
     this.#timer ??= setInterval(this.#check, this.stallTimeoutMs / STALL_PARTS);
     this.#waiting++;
-    // Add one interval, because the timer's current interval has already begun.
+    // Restart the countdown to the stall timeout. Count one extra timer interval, because part of the current
+    // interval has already passed.
     this.#partsLeft = STALL_PARTS + 1;
     try {
       return await promise;

@@ -125,7 +125,8 @@ export async function startExec(
         containerId: id,
         execId,
         ...paths,
-        // Use /dev/null, because with empty paths the process's writes would fail.
+        // Send a detached process's output to /dev/null. If these paths were left empty, the process's writes
+        // would fail.
         ...options.isDetached && { stdout: "/dev/null", stderr: "/dev/null" },
         terminal: tty,
         spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),

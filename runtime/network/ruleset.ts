@@ -408,7 +408,7 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
 
 /** Parsed listing of the nft table. */
 export interface Listing {
-  /** Rules that all containers share. */
+  /** The nft rules that apply to all containers, as text. */
   rules: string;
   /** Elements of the nft sets `sources` and `sources6`, in the format `interface address`. */
   sources: Set<string>;

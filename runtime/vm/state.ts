@@ -29,7 +29,8 @@ export class VmState {
 
   /** Creates a file that only the supervisor can read and write. */
   create(name: string, text = ""): void {
-    // Give the file the owner of the parent directory, which is root of the VMM's container.
+    // Give the file the same owner as the parent directory: the host user that is root in the container of
+    // the virtual machine monitor.
     const { uid, gid } = Deno.statSync(`${this.dir}/..`);
     Deno.writeTextFileSync(`${this.dir}/${name}`, text, { mode: 0o600, createNew: true });
     Deno.chownSync(`${this.dir}/${name}`, uid, gid);

@@ -281,7 +281,8 @@ export class NodeRemoval {
     try {
       await Promise.all([markAsRemoved(dataDir), membership.leave()]);
     } finally {
-      // Delay the stop, so that the API can finish the operator's call.
+      // Stop the agent after a short delay, so that the API can first send its response to the operator's
+      // removal request.
       setTimeout(stop, POLL_MS);
     }
   }

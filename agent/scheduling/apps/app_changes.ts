@@ -49,7 +49,7 @@ export class AppChanges {
     this.#directories = new HostDirectories(options);
   }
 
-  /** See {@linkcode Deployer.deploy}. */
+  /** Deploys an application by storing a new revision; see {@linkcode Deployer.deploy}. */
   deploy(...args: Parameters<Deployer["deploy"]>): Promise<Change> {
     return this.#deployer.deploy(...args);
   }

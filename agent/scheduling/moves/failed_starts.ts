@@ -209,8 +209,9 @@ export class FailedStarts implements AsyncDisposable {
         count: count + 1,
         untilMs: performance.now() + backoffMs(count, AFTER_FAILED_MOVE),
       });
-      // Record that the target node has failed to start the workload only if the volume's epoch has changed.
-      // Otherwise the target never became the volume's primary, and so has not tried to start the workload.
+      // Record that the workload failed to start on the target node, but only if the volume reached that
+      // node, which starts a new epoch. Otherwise the move failed earlier, and the node never tried to start
+      // the workload.
       if (registers.records.get(first.id)?.epoch !== first.epoch) {
         await this.#store(first, { revision, nodeIds: [...nodeIds, target.id] });
       }

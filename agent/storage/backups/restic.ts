@@ -361,7 +361,8 @@ class ResticGateway implements AsyncDisposable {
         // Reads the first chunk before responding, because the status is 404 if the file is missing.
         const first = await chunks.next();
         const body = first.done ? null : ReadableStream.from(startingWith(first.value, chunks));
-        // Unlike 0.14, restic 0.18 refuses a range that comes without its length.
+        // Send Content-Length with a partial response. restic 0.18 rejects the response without it, although
+        // 0.14 does not.
         const headers = to ? { "content-length": String(range.length) } : undefined;
         return new Response(body, { status: from === undefined ? 200 : 206, headers });
       }

@@ -49,8 +49,8 @@ export async function restoredSize(snapshot: string, read: ReadRepository): Prom
   );
   if (zeroBytesByPath.size === 0) return lengthBytes;
 
-  // Divide by the number of hard links, because `stats` counts a hard-linked file once but `find` lists it
-  // once per name.
+  // Sum up the bytes of zeros in all files. restic's `find` lists a hard-linked file once per name, while its
+  // `stats` counts it once, so divide each file's share by its number of links.
   let zeroBytes = 0;
   await read(
     [...find, "*"],

@@ -342,7 +342,8 @@ export class VolumeRepositories {
   ): Promise<void> {
     const { repositoryNodes, restic, nowMs, log } = this.#options;
     const { repository, files } = open;
-    // Use the absolute difference, because a time in the future means that a clock was ahead.
+    // Skip pruning if the repository was pruned recently. Use the absolute difference, so that a recorded
+    // time far in the future, from a wrong clock, does not block pruning.
     if (Math.abs(nowMs() - Number(prunedAtMs)) < PRUNE_MS) return;
     // Do not prune while there are damaged backups. restic refuses to, and the intact parts of a damaged
     // backup are kept until it expires.

@@ -112,8 +112,9 @@ export class MemberImages implements ImageMembers {
   #candidates(image: string): { first: string[]; further: string[] } {
     const { nodeId, core, imageRecords } = this.#options;
     const ranked = core.lockManagers(`image/${image}`, MAX_ASKED);
-    // Order the nodes that run the image. Each asking node gets a different order, which spreads the load.
-    // All searches of one pull get the same order, so that they reuse their connections.
+    // Rank the nodes that run the image as download sources. Hashing this node's id gives each downloading
+    // node a different ranking, which spreads the load. The ranking stays the same throughout one pull, so
+    // that connections are reused.
     const running = new Rendezvous(new Set(runningOn(core, image))).first(`${nodeId}/${image}`, MAX_ASKED);
     const loaders = imageRecords.list().filter(({ digest }) => digest === image).map(({ nodeId }) => nodeId)
       .filter((id) => core.lifeOf(id) === "live").slice(0, FIRST_ASKED);

@@ -699,9 +699,8 @@ export class VolumeMount {
   async #perform(effect: Effect): Promise<Result | void> {
     switch (effect.kind) {
       case "change":
-        // Do not change the replicated state of a mounted volume that has no mirrors. The only operation that
-        // can be running on it is a replacement of the local storage daemon, which no other node needs to
-        // know about.
+        // Skip the update of the replicated state if the volume is mounted and has no mirrors. Such an update
+        // can only come from replacing the local storage daemon, which does not concern other nodes.
         if (this.isOpen && isSoleCopy(this.value)) return { value: this.value };
         return { value: await this.change(effect.update) };
       case "inspect-own":

@@ -50,7 +50,7 @@ export interface VolumeNode {
   store: VolumeStore;
   registers: Registers;
   cluster: VolumeCluster;
-  /** Names of the volumes whose workloads were evicted. */
+  /** Names of the volumes whose workloads this test node was asked to stop. */
   evicted: string[];
   /** The events that the node has emitted for the operator. */
   notes: string[];

@@ -26,7 +26,8 @@ const NETWORK_MANAGERS = [
   {
     of: "/etc/systemd/network",
     service: "systemd-networkd.service",
-    // The name sorts first, because systemd-networkd uses the first file that matches an interface.
+    // The prefix `00-` makes this file sort first, because systemd-networkd uses the first file that matches
+    // an interface.
     path: "/etc/systemd/network/00-hypercore.network",
     text: `${HEADING}\n[Match]\nName=${INTERFACES}\n\n[Link]\nUnmanaged=yes\n`,
   },

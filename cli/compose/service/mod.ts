@@ -108,8 +108,8 @@ function checkTemplate({ section, template }: ServiceDraft): void {
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
   )
-    // Ignore `pinned` on volumes here. Whether an external volume may be listed in `shared_folders` is
-    // checked later, once it is known whether the volume is a network share.
+    // Do not validate a volume mount's `pinned` flag, which comes from listing it in `shared_folders`. That
+    // is allowed only for a network share, and whether an external volume is one is not known yet.
     .map((mount) => mount.type === "volume" ? { ...mount, pinned: undefined } : mount);
   try {
     parseSpawn({ ...template, mounts }, { reservedPorts: new Set(), nodeName: "", isService: true });

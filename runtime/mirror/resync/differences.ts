@@ -34,9 +34,9 @@ export async function findDifferences(
     // Estimate the remaining bytes by assuming that the rest differs as much as the part compared so far.
     const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
     const progress = { doneBytes: seenBytes - differingBytes, totalBytes, leftBytes };
-    // Report progress only if blocks were read, because the callback may make this resync wait until other
-    // resyncs have had their turn. Comparing with a new, empty mirror reads nothing, so it can finish while
-    // another volume is being sent.
+    // Call `onProgress` only if blocks were read from disk, because it may pause this resync to let other
+    // volumes' resyncs run. A comparison with a new, empty mirror reads nothing, so it need not wait for
+    // them.
     if (readCount > 0) await options.onProgress?.(progress);
     await pace(0);
   }

@@ -132,8 +132,8 @@ export class MemoryCopy implements BlockCopy {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
-    // Keep the previous in-memory disk image under another key. The file that refers to it may still exist
-    // under another name, which preserves diverged data.
+    // Keep the previous simulated disk image under another key. Its file may have been renamed rather than
+    // deleted, to preserve data that differs from the other copies.
     if (this.#images.has(this.#key)) this.#images.set(`${this.#key}-${this.#images.size}`, this.image);
     this.image = new MemoryImage(sizeBytes);
     await writeAtomically(this.path, this.#key);

@@ -17,7 +17,8 @@ export function withinNamespace<T>(netnsPath: string, create: () => T): T {
   const [own, other] = ["/proc/thread-self/ns/net", netnsPath].map((path) =>
     stack.adopt(must(open(cString(path), O_CLOEXEC)), close)
   );
-  // Enter our own namespace first, to prove that this thread will be permitted to switch back.
+  // Switch to the other network namespace. First do a `setns` to the current namespace, to prove that this
+  // thread will be permitted to switch back.
   for (const fd of [own, other]) must(setns(fd, CLONE_NEWNET));
   try {
     return create();

@@ -6,7 +6,8 @@
 # The image starts small and grows on demand, because backups and moves between nodes would read and send
 # even its unused parts.
 readonly FOLDER="$1" FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
-# List all features explicitly, because the image can move to a node with older programs.
+# The ext4 features of the disk image for Docker's data. They are listed explicitly, because the defaults of
+# a newer mke2fs may be unsupported on a node to which the image moves.
 readonly FEATURES=none,has_journal,ext_attr,meta_bg,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
 
 tool() {

@@ -91,8 +91,8 @@ export type ClusterEffect =
    */
   | { kind: "extend"; id: string; untilMs: number }
   /**
-   * Reschedules a failed node's workload. The new instance gets the given `generation`. Result:
-   * `rescheduled`.
+   * Starts a failed node's workload on another node, as an instance with the given `generation`. The result
+   * goes to `ClusterCore.rescheduled`.
    */
   | {
     kind: "reschedule";

@@ -266,9 +266,9 @@ export class AppRestores {
   }
 
   /**
-   * Returns a warning for each managed directory whose restored files cannot be read at its path, for example
-   * because the volume is on another node. Paths whose volumes are on the directory's own node are checked by
-   * that node.
+   * After a restore, returns a warning for each managed directory whose files cannot be read at its path, for
+   * example because its volume is on another node. Skips directories whose volume is on the same node,
+   * because that node reports their problems itself.
    */
   #unavailablePaths(
     restored: readonly VolumePrimary[],

@@ -207,9 +207,9 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
-      // Decide whether the rollback must leave out this old service version because of data that it shares
-      // with the new service. That is so if the data now belongs only to another service, or if the new
-      // service may have migrated it halfway.
+      // Decide whether the service `old` must keep its new version too, because its old version shared data
+      // with this service. Going back is unsafe if its new version no longer uses that data, or if this
+      // service may have migrated the data halfway.
       const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);

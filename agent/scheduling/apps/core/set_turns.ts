@@ -128,8 +128,9 @@ export class SetTurns {
     const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
       if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
-      // Once the new replica has started or nothing blocks its start, the other members of the stateful set
-      // wait for it indefinitely. It either becomes ready or makes the rollout fail.
+      // Return how long the other members of the stateful set wait for this new replica. If it does not exist
+      // yet and the old replica still works, the wait is limited. Otherwise it is unlimited, because the new
+      // replica either becomes ready or makes the rollout fail.
       return instance === undefined && obsolete.some(works) ? READY_MS : Infinity;
     }
     if (rollout.phase === "failed") {

@@ -100,8 +100,8 @@ function changeableRevision(
 }
 
 /**
- * Replaces the digests that name the stored file contents with keyed digests, as a deployment does. Otherwise
- * the next deployment would consider the files changed.
+ * Renames the file contents in a request from their plain digests to digests computed with the application's
+ * key, as a deployment does. With different names, the next deployment would consider the files changed.
  */
 function withKeyedCopies({ application, changes, contents }: ChangeSourcesRequest, key: Uint8Array) {
   const keyed = withKeyedNames({ services: [], contents }, { application, key }).contents;

@@ -202,9 +202,9 @@ export function requireSentFiles({ services, sources, action }: Proposal, presen
 type Change = Proposal & { present: readonly Service[] };
 
 /**
- * Returns the changes to the sources of a service's mounts that the user must confirm. As in Docker, a mount
- * of a host path may change without confirmation, even inside a managed directory. The exception is a change
- * to a volume that is filled from a host path.
+ * Returns the mounts of a service whose source would change in a way that the user must confirm. A mount of a
+ * host path, even inside a managed directory, may change to another source without confirmation, as in
+ * Docker. It needs confirmation only if the new source is a volume filled from a host path.
  */
 function guardedChanges(
   service: Service,

@@ -80,8 +80,8 @@ export class Scrubber implements AsyncDisposable {
   }
 
   /**
-   * Scrubs the repositories that are due, one at a time. Stores the results in the record of each storing
-   * node.
+   * Checks the backup repositories of this node's volumes for damage, one at a time, if their check is due.
+   * Stores each result in the record of the node that holds the repository.
    */
   async round(): Promise<void> {
     const { nodeId, backupRecords, volumeRecords } = this.#options;

@@ -16,7 +16,7 @@ export interface DiskImage {
   /** Size of the image's file system, in bytes. */
   sizeBytes: number;
   stamp?: Stamp;
-  /** Copies on other nodes that are identical to this image. */
+  /** The copies of the volume on other nodes that have the same content as this disk image. */
   mirrors: MirrorCopy[];
 }
 

@@ -71,11 +71,11 @@ export class AbsentNodes {
   }
 
   /**
-   * Presumes that other nodes' workloads with mirrored volumes are running at their stored addresses, until
-   * those nodes' states arrive. This keeps their published ports open after this agent starts.
+   * Assumes that other nodes' workloads with mirrored volumes still run at their stored addresses, until
+   * those nodes' states arrive. This keeps the workloads' published ports open after this agent starts.
    *
-   * The presumption also holds while such a node is not tracked as absent: before the first periodic check,
-   * and just after the node reconnects.
+   * The assumption applies even before such a node has been found to be unreachable, and just after it
+   * reconnects.
    */
   presume(): void {
     const { requests, selfId, table, touched } = this.#context;

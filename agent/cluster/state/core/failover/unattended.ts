@@ -17,7 +17,10 @@ import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts
  */
 interface Case {
   nodeId: string;
-  /** Time from which the grace period {@linkcode AGENT_GRACE_MS} is counted. */
+  /**
+   * Start of the time for which the workload may keep running without its agent before it fails over; see
+   * {@linkcode AGENT_GRACE_MS}.
+   */
   countedMs: number;
   /**
    * Whether the agent on the workload's node is reachable. `changedMs` is the time at which its reachability

@@ -166,7 +166,10 @@ export class RoutePlan {
       instances: InstanceIndex;
       serving: Serving;
       unavailability?: UnavailabilityView;
-      /** Returns the instance of a workload that gets requests although its node's agent is down. */
+      /**
+       * Returns the instance of a workload that still receives requests although the agent on its node is
+       * down, if there is one.
+       */
       unattended?: (id: string) => Instance | undefined;
       presumed?: (id: string) => Instance | undefined;
       onInvalid?: (id: string, error: unknown) => void;
