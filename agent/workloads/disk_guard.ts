@@ -8,9 +8,9 @@ export interface Level {
 }
 
 /**
- * A workload's disk usage is measured again once the node's free space has dropped by this fraction. Growth
- * is known only between two measurements, so frequent measurements keep old growth from being blamed for a
- * later drop.
+ * Fraction by which the node's free space must drop before a workload's disk usage is measured again.
+ * Frequent measurements show when a workload grew, so that it is not blamed for a later drop that something
+ * else caused.
  */
 const STEP = 1 / 8;
 /**

@@ -99,8 +99,9 @@ export class AccessCollector {
   }
 
   /**
-   * Like {@linkcode source}, but also requires consent if the path leads outside the project, directly or
-   * through symbolic links. Returns the path.
+   * Registers a file that the Compose project reads, and returns its path. Records it as an input of the
+   * deployment, as {@linkcode source} does. Also requires the user's consent if the path leads outside the
+   * project, directly or through symbolic links.
    */
   file(path: string, user: string): string {
     if (path === "/dev/stdin") this.#addStream(path);

@@ -23,8 +23,8 @@ export interface KnownSlots {
    */
   skip(reader: MsgpackReader): boolean;
   /**
-   * Advances the cursor over this node's own event slots past the Lamport time `ltime`. Called after decoding
-   * a peer's slot that this node did not have.
+   * Called while decoding a peer's user events, which are grouped by Lamport time, after a group that this
+   * node did not have. Moves the cursor over this node's own groups past the time `ltime`.
    */
   passed(ltime: number): void;
 }

@@ -42,8 +42,9 @@ export class UserEvents {
   #digests = 0;
 
   /**
-   * `common`: optional interning cache for byte strings, shared by several gossip nodes in one process. `transient`: names of the
-   * events that {@linkcode slots} omits.
+   * `slots` is the number of recent Lamport times for which user events are remembered. `common` is an
+   * optional interning cache for byte strings, shared by several gossip nodes in one process. `transient`
+   * names the events that the method {@linkcode slots} omits from a full state exchange.
    */
   constructor(
     slots: number,

@@ -112,8 +112,8 @@ async function unpackLocked(context: UnpackContext, layer: LayerToUnpack): Promi
     });
   } catch (error) {
     if (isDiskFull(error) && context.reclaim !== undefined) {
-      // Free as much disk space as possible, because the number of bytes and inodes that the layer needs is
-      // unknown.
+      // The disk is full. Free as much space as possible and retry, because it is unknown how many bytes and
+      // inodes the layer needs.
       await context.reclaim("layers", Infinity);
       return await unpackLocked({ ...context, reclaim: undefined }, layer);
     }
@@ -133,7 +133,7 @@ async function repairIfDamaged(
   fingerprint?: string,
 ): Promise<void> {
   const { client, snapshotter, signal } = context;
-  if (fingerprint === undefined) return; // without a recorded hash of the files there is nothing to compare; another containerd client unpacked this layer
+  if (fingerprint === undefined) return; // no hash of the layer's files was recorded, because another containerd client unpacked it, so damage cannot be detected
   const dir = await committedDirectory(context, layer.chainId);
   if (dir === undefined || await fingerprintOf(dir, signal) === fingerprint) return;
   await withFiles(context, layer, async (intact) => {

@@ -30,7 +30,7 @@ export const RELAY_PREFIX = "relay-";
  * disk fills up.
  */
 const NEARLY_FULL_BYTES = 512 << 20;
-/** Interval between the probes of {@linkcode BackEnds.watch}, in milliseconds. */
+/** How often {@linkcode BackEnds.watch} probes whether a volume's mirrors still respond, in milliseconds. */
 const WATCH_MS = 500;
 /**
  * Default time without a completed write after which the primary's disk counts as hanging, in milliseconds;

@@ -98,8 +98,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
   }
 
   /**
-   * Like {@linkcode abort}, but first flushes a mounted volume, for as long as the flush makes progress and
-   * `deadline` has not aborted.
+   * Flushes and unmounts a volume, and then stops the daemons of its copy with {@linkcode abort}. Forces the
+   * unmount if the flush makes no progress or `deadline` aborts.
    */
   async end(id: string, deadline?: AbortSignal): Promise<void> {
     const { primary } = this.#copy(id);

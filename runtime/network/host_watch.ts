@@ -49,8 +49,8 @@ export class HostWatch implements AsyncDisposable {
   readonly #ruleEvents: RuleEvents | undefined;
   readonly #linkEvents: LinkEvents | undefined;
   /**
-   * A second netlink subscription, used only to notice changes of IP forwarding. The first one cannot be
-   * shared, because reading an event consumes it.
+   * A second netlink subscription, used only to notice changes of IP forwarding. `#linkEvents` cannot serve
+   * that purpose too, because reading an event consumes it.
    */
   readonly #forwardingEvents: LinkEvents | undefined;
   readonly #rules: CheckSchedule;

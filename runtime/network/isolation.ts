@@ -262,7 +262,7 @@ export class GroupCommit {
     try {
       await this.#commit(group.map(({ script }) => script).join(""));
     } catch {
-      return false; // The caller then commits the changes one by one, to find the one that fails.
+      return false; // the transaction failed; the caller then commits the changes one by one, to find the faulty one
     }
     for (const { resolve } of group) resolve();
     return true;

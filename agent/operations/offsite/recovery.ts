@@ -205,7 +205,10 @@ export class Recovery {
     return [...volumes, ...setAside];
   }
 
-  /** Recovers everything other than volumes. Returns the names of the applications. */
+  /**
+   * Recovers everything in the offsite backup other than the volumes. Returns the names of the recovered
+   * applications.
+   */
   async #complete(run: Run): Promise<string[]> {
     const { repository, snapshots, backup, saved, outcome, isReadOnly, onStep } = run;
     const { nodeId, nodeName, images, imageRecords, offsiteRecords, scheduleClock, signal } = this.#options;

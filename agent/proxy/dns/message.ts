@@ -161,7 +161,7 @@ function respond(query: DnsQuery, flags: number, answers: readonly Uint8Array[])
     questions: [query.question],
   });
   start.writeUInt16BE(answers.length, 6); // ANCOUNT, the number of answers in the DNS header
-  start.writeUInt16BE(additionals.length, 10); // ARCOUNT
+  start.writeUInt16BE(additionals.length, 10); // ARCOUNT, the number of additional records in the DNS header
   return Buffer.concat([start, ...answers, ...additionals]);
 }
 

@@ -376,8 +376,9 @@ export class Http1Connection implements Connection, Watched {
   }
 
   readonly #onWatched = () => {
-    // Forward a half-close to the workload only after a grace period, because many servers treat it as a
-    // disconnect. If it comes from another node's proxy, that proxy has already waited.
+    // If the client has closed its sending side, tell the workload only after a grace period, because many
+    // servers treat that as a disconnect. Skip the wait if the client is another node's proxy, which has
+    // already waited.
     if (this.source.ended) {
       this.#exchange?.clientEnded(this.#client.hop ? 0 : this.#context.limits.halfCloseGraceMs);
     }

@@ -204,7 +204,8 @@ export class ResponseHead extends Fields {
         this.drop(Field.TransferEncoding, 1);
       }
       if (this.chunked && this.contentLength !== UNKNOWN) {
-        // Transfer-Encoding takes precedence (RFC 9112 §6.3).
+        // If the response has both headers, drop Content-Length, because Transfer-Encoding takes precedence
+        // (RFC 9112 §6.3).
         this.drop(Field.ContentLength, 0);
         this.contentLength = UNKNOWN;
       }

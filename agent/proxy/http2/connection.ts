@@ -262,7 +262,8 @@ async function openHttp2Server(
   try {
     const path = `${dir}/s`;
     server = Deno.serve({ path, automaticCompression: false, onListen: () => {} }, handler);
-    // DENO_SERVE_ADDRESS takes precedence over these options and would expose the handler.
+    // The environment variable DENO_SERVE_ADDRESS would override the Unix socket and expose this internal
+    // server to the network, so fail in that case.
     if (server.addr.transport !== "unix") throw new Error("DENO_SERVE_ADDRESS is set");
     const conn = await Deno.connect({ transport: "unix", path });
     const opened = new OpenHttp2Server(conn, server);

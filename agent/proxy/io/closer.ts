@@ -119,7 +119,7 @@ export class Closer implements Watched {
 
   onDeadline(): void {
     this.deadlineMs = Infinity;
-    if (this.#sought.size > 0) return; // A scan of the file descriptors is in progress. The next scan starts when it finishes.
+    if (this.#sought.size > 0) return; // a scan of the file descriptors is still in progress; the next scan starts when it finishes
     this.#seek();
     this.#step();
   }

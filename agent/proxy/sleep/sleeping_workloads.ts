@@ -9,7 +9,7 @@ export class SleepingInWorkers implements SleepingWorkloads {
   /** Callbacks for requests to sleeping workloads, by address. */
   readonly #sleeping = new Map<string, () => void>();
 
-  /** `workers` returns the workers that have started. */
+  /** `workers` returns the proxy's worker threads that have started. */
   constructor(private readonly workers: () => WorkerHandle[]) {}
 
   async use(address: string): Promise<WorkloadActivity> {

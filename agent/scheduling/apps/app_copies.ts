@@ -27,7 +27,10 @@ export interface AppCopiesOptions {
   defaultCopies: () => number;
 }
 
-/** Applies the rules of core/copies.ts to the volumes and replicas that an application has now. */
+/**
+ * Determines how many copies an application's volumes should have, by applying the rules of core/copies.ts to
+ * its current volumes and replicas.
+ */
 export class AppCopies {
   readonly #application: string;
   readonly #options: AppCopiesOptions;

@@ -181,8 +181,8 @@ class Following implements AsyncDisposable {
       const wanted = { ...follower.range, untilMs, follow: true, signal: this.#closed.signal };
       for await (const value of reader.read(source, wanted)) {
         follower.outage = undefined;
-        // Replace `tail: 0` (only new lines) with the start time of the call. After a reconnect, `tail: 0`
-        // would skip the lines written during the outage.
+        // A request for only new lines (`tail: 0`) would, when repeated after a reconnect, skip the lines
+        // written during the outage. So from now on, request the lines since the start of this call.
         if (follower.range.tail === 0) follower.range = { sinceMs: calledMs };
         if (value.data.length === 0) continue;
         follower.range = { after: offsetOn(source.nodeId, value.position) };

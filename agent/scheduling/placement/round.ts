@@ -129,9 +129,9 @@ export class Round {
     const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
-    // Before a failover of volumes, always ask a node whether it can run the workload, even if it is the only
-    // candidate. When it starts the workload, it takes the volumes over before it checks that. The takeover
-    // cannot be undone, and stops an instance that may still be serving.
+    // In a failover of volumes, always ask a node whether it can run the workload before starting it there,
+    // even if it is the only candidate. A start request takes over the volumes before the node checks the
+    // workload. That takeover cannot be undone, and stops an instance that may still be serving.
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;

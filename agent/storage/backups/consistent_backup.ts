@@ -108,9 +108,9 @@ export async function backUpConsistently(
   const images: VolumeSource[] = [];
   const folders: VolumeSource[] = [];
   for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
-    // Let restic skip the files that look unchanged since the previous snapshot only if the file system has
-    // not been remounted since. A crash can keep a synced write but lose its timestamp, so restic would miss
-    // the change.
+    // Give restic the previous snapshot, so that it skips files with unchanged timestamps. Do so only if the
+    // volume has not been remounted since, because a crash can keep a synced write but lose its timestamp,
+    // and restic would miss that change.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
     kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });

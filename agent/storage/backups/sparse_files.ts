@@ -13,7 +13,10 @@ import script from "./skip_zeros.pl" with { type: "text" };
 
 /** Size of restic's smallest blob (`chunker.MinSize`), in bytes. */
 const ZERO_BLOB_BYTES = 512 << 10;
-/** If a snapshot's files total less than this many bytes, their zeros are not worth counting. */
+/**
+ * Minimum total size of a snapshot's files for which the estimate of the restored size subtracts blocks of
+ * zeros, in bytes. For smaller snapshots, that is not worth the effort.
+ */
 const MIN_COUNTED_BYTES = 16 << 20;
 /** Numbers of the system calls seccomp, prctl, fallocate and pwrite64. */
 const SYSTEM_CALLS = Deno.build.arch === "aarch64" ? [277, 167, 47, 68] : [317, 157, 285, 18];

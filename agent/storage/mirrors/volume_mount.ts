@@ -653,8 +653,8 @@ export class VolumeMount {
   }
 
   /**
-   * Completes a restore or a {@linkcode Fetch} that was interrupted by an exit of the agent while it replaced
-   * the disk image.
+   * Finishes replacing the volume's disk image, if the agent exited in the middle of that. The replacement
+   * comes from a restore, or from copying a mirror's data ({@linkcode Fetch}).
    */
   async #adoptImage(): Promise<void> {
     const { store, files } = this.#context;

@@ -284,7 +284,7 @@ export class Attestations {
     try {
       return this.#options.view.find(workload).workload.proof?.proofHash ?? "";
     } catch {
-      return ""; // The workload was removed in the meantime.
+      return ""; // The workload was removed in the meantime, so it has no proof hash.
     }
   }
 }

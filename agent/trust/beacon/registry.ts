@@ -310,7 +310,7 @@ async function exchange(
     try {
       connection.close();
     } catch {
-      // The connection was already closed.
+      // Ignore the error, which means that the connection was already closed.
     }
   };
   signal.addEventListener("abort", close, { once: true });

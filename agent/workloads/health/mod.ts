@@ -200,7 +200,10 @@ class HealthWatch implements AsyncDisposable {
     if (!this.#schedule.isChecking) this.#probe.detach?.();
   }
 
-  /** Suspends the checks. Resolves once a check in progress has ended. Disposing of the result resumes the checks. */
+  /**
+   * Suspends the container's health checks until the result is disposed. Resolves once a check in progress
+   * has ended.
+   */
   async hold(): Promise<Disposable> {
     return { [Symbol.dispose]: await this.#checking.acquire() };
   }

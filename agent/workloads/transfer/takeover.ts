@@ -55,8 +55,8 @@ export async function completeMove(
   workload.run(container, { ...workload.record, request, startedAtMs: context.options.nowMs() });
   if (!needsOthers) await requireUp(context, workload, signal);
   signal.throwIfAborted();
-  // From here on, `signal` is ignored. Only the former node, and the nodes that vote on who owns the volumes,
-  // decide the outcome of the move.
+  // From here on, the move cannot be canceled through `signal`. Its outcome depends only on the workload's
+  // former node, and on the nodes that vote on who owns the volumes.
   let isGiven: boolean;
   try {
     isGiven = await isGivenWithRetries(context, workload);

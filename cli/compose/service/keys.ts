@@ -120,7 +120,8 @@ export const PROCESS_KEYS: KeyReaders = {
     // Read `false` as "no", because tools that rewrite YAML make that change. Also drop the suffix ":0",
     // because in Docker 0 attempts means no limit.
     const policy = parsedBy(value, (text) => parseRestart(text === "false" ? "no" : text.replace(/:0$/, "")));
-    // As in Docker Compose, deploy.restart_policy takes precedence.
+    // Use the key `restart` only if `deploy.restart_policy` is absent, which takes precedence as in Docker
+    // Compose.
     if (entryOf(entryOf(section, "deploy"), "restart_policy") === undefined) template.restart = policy;
   },
   platform(value, { template }) {

@@ -157,7 +157,10 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    * backup, it may start only when the user names it. Defaults to `isStarted`.
    */
   isNamed?: (service: string) => boolean;
-  /** See `AppRevision.optional_services`. */
+  /**
+   * Names of the services that the rollout does not wait for, and whose replicas may fail. See
+   * `AppRevision.optional_services`.
+   */
   optionalServices?: string[];
   /**
    * Names of services that are not running and are either orphans or in inactive Compose profiles. A change

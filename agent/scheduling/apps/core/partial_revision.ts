@@ -181,7 +181,8 @@ function dataWriters(situation: Situation): DesiredReplica[] {
 
 /**
  * Returns the names of the services that keep their new version after a failed update. These are the services
- * of the `kept` replicas, and the services tied to them by a shared network, data, address or new dependency.
+ * of the new replicas that keep running (`kept`), and the services tied to them by a shared network, data,
+ * address or new dependency.
  */
 function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
   const { application, target, serving, instances } = situation;

@@ -53,7 +53,10 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
    * mount. No flag sets this field.
    */
   sharedVolumes?: readonly string[];
-  /** Value of `--trust-tokens`; see `Application.trusts_tokens`. */
+  /**
+   * Value of `--trust-tokens`: whether API tokens with the role "operate" may manage the application's
+   * services although they have writable bind mounts.
+   */
   trustTokens?: boolean;
   mountData?: MountData[];
   excludeFolder?: string[];

@@ -352,7 +352,8 @@ export class Failover implements RescheduleView {
     if (service === undefined) return undefined;
     if (best === undefined) return { service, state };
     if (this.lost(id) === undefined) return undefined;
-    // A mirrored workload can keep running while its node's agent is down.
+    // Whether the workload is still running although its node's agent is down. Writes that still reach the
+    // mirrors of its volumes show that.
     const runsOn = !this.#isEvicted(best) && !this.unattended.isDue(best) &&
       this.unattended.writtenMs(id) !== undefined;
     return runsOn ? { service, state } : { service };
