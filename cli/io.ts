@@ -89,7 +89,7 @@ export function denoIo(): Io {
         const { columns, rows } = Deno.consoleSize();
         return columns > 0 && rows > 0 ? { columns, rows } : undefined;
       } catch {
-        return undefined; // There is no terminal.
+        return undefined; // `Deno.consoleSize` throws if there is no terminal.
       }
     },
     setRaw: (raw) => Deno.stdin.setRaw(raw),

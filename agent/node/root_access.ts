@@ -207,7 +207,10 @@ export class RootAccess {
     return new ManagedDirectoryConsent(this.#managedDirectories, this.application).obstacle(path);
   }
 
-  /** See {@linkcode ManagedDirectoryConsent.give}. */
+  /**
+   * Records root's consent to convert these host directories to managed directories of the application.
+   * Returns a function that undoes this. See {@linkcode ManagedDirectoryConsent.give}.
+   */
   allowManagedDirectories(
     directories: readonly VolumeAtPath[],
     options?: { isAsked?: boolean },

@@ -121,7 +121,10 @@ class Supervisor implements ReplaceableProxy {
   #challenges: ReadonlyMap<string, string> = new Map();
   #addresses?: ClusterAddresses;
   #siteSettings?: SiteSettings;
-  /** Version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
+  /**
+   * Number that identifies the current set of TLS certificates, so that workers can tell when it has changed.
+   * See `TlsCertificates` in `agent/proxy/tls/sites.ts`.
+   */
   #version = 1;
   readonly #handOvers: HandOvers;
   readonly #names = new NameResolver();

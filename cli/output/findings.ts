@@ -88,7 +88,8 @@ export function adviceText(
 /** Groups the findings that need action by cause. Current problems come first, and then forecasts. */
 function problemsOf(findings: readonly Finding[]): Cause[] {
   const wrong = findings.filter(({ status }) => status !== "ok");
-  // Prefer the forecasts for applications and workloads, because the forecast for a node only repeats them.
+  // Leave out the findings about nodes, which mostly repeat those about applications and workloads. Keep them
+  // if they have a worse status than all others.
   const own = wrong.filter(({ topic }) => topic !== "node");
   const causes = causesOf(worstStatus(own) === worstStatus(wrong) ? own : wrong);
   return [...causes.filter((each) => !isForecast(each)), ...causes.filter(isForecast)];

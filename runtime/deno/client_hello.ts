@@ -27,7 +27,7 @@ export class NotTlsError extends Deno.errors.InvalidData {}
 export interface ClientHello {
   /** The server name (SNI); empty if the client has sent none. */
   serverName: string;
-  /** All bytes that were read. */
+  /** The raw TLS records that were read from the connection to get the ClientHello. */
   records: Uint8Array;
 }
 

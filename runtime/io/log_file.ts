@@ -195,9 +195,9 @@ export class LogFile {
    */
   async #findBase(size: number): Promise<number> {
     using file = await Deno.open(this.path, { read: true });
-    // Start the search near the end of the log. Trimming keeps at most the log's capacity, so everything
-    // earlier is assumed to be part of the hole. At worst, this skips old data that the next trim would
-    // delete.
+    // Skip the part of the file that is older than the log's maximum size. Trimming never keeps more than
+    // that, so this part is assumed to be a hole already. At worst, this skips old data that the next trim
+    // would delete.
     let position = Math.max(0, size - capacityOf(this.#limits));
     await file.seek(position, Deno.SeekMode.Start);
     const block = new Uint8Array(SCAN_BLOCK_BYTES);

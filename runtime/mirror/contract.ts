@@ -592,7 +592,10 @@ export interface ExportRequest {
   isReadOnly?: boolean;
 }
 
-/** Answer to an {@linkcode ExportRequest}. */
+/**
+ * A mirror's answer when the primary asks it to open an NBD server for the volume's writes ({@linkcode
+ * ExportRequest}).
+ */
 export interface OpenExport {
   /** TCP port of the mirror's NBD export. */
   port: number;

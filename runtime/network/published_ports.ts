@@ -216,7 +216,10 @@ export class PortForwarding {
     });
   }
 
-  /** Restores the nft table of {@linkcode fragmentingChains}. Returns whether it was damaged. */
+  /**
+   * Repairs the nft table that lets large datagrams be fragmented (see {@linkcode fragmentingChains}).
+   * Returns whether it was damaged.
+   */
   restoreFragmenting(): Promise<boolean> {
     return this.#lock.runExclusive(() => this.#restoreFragmenting());
   }

@@ -165,8 +165,8 @@ export class VmHost {
     const { dataDir, settings } = this.#options;
     const path = wanted === undefined ? settings.kernel : resolve(wanted);
     if (path === undefined) return this.#defaultKernel();
-    // Allow only these directories, so that a workload cannot make the agent read other host files, or a file
-    // that a workload has written.
+    // Allow kernels only from these directories. Otherwise a workload could make the agent read any host file
+    // as its kernel, including one that a workload has written.
     const directories = ["/boot", `${dataDir}/vm`];
     if (path !== settings.kernel && !directories.some((directory) => path.startsWith(`${directory}/`))) {
       throw vmError(

@@ -56,7 +56,7 @@ export class DirectoryMounts {
     this.#options = options;
   }
 
-  /** Returns the mounts of a spec whose sources are host paths outside of volumes. */
+  /** Returns the bind mounts in an OCI runtime spec whose sources are host paths outside of volumes. */
   of(spec: Record<string, unknown>): SpecMount[] {
     return mountsOf(spec).filter((mount) => isDirectoryMount(mount) && this.#partOf(mount) === undefined);
   }

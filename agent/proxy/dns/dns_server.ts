@@ -245,8 +245,8 @@ export class DnsServer implements AsyncDisposable {
   }
 
   /**
-   * Like `#answer`, but first delays the query as the container's rate limit requires. Returns undefined if
-   * the delay would be too long.
+   * Answers a container's DNS query, after delaying it as the container's rate limit requires. Returns
+   * undefined, which drops the query, if the delay would be too long.
    */
   #answerInTurn(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
     if (bytes.length > MAX_QUERY_BYTES) return undefined;

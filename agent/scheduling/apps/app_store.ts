@@ -286,8 +286,8 @@ export class AppStore
   #groupsOf(application: string): readonly ServiceGroup[] {
     if (!this.#groups.has(application)) {
       const current = this.#current(application);
-      // Do not cache an empty result: an encrypted revision may become readable without any change to its
-      // record.
+      // Do not cache an empty result. It can mean that the revisions cannot be decrypted yet, and nothing
+      // would invalidate the cache once they can.
       if (current.length === 0) return [];
       const all = this.revisions(application).map(({ value }) => value);
       this.#groups.set(application, serviceGroups(application, { current, all }));

@@ -95,7 +95,8 @@ export class ImageChoice {
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
         : template.imageDigest || this.#loadedDigest(service, request);
       const chosen = { ...template, imageDigest };
-      // Do not pin the image in a dry run, because it may not have been built yet.
+      // Do not resolve the image to a fixed digest in a dry run, because the image may not have been built
+      // yet.
       if (request.isDryRun) return { ...service, template: chosen };
       const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch((error) => {
         if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;

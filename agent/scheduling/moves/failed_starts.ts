@@ -217,9 +217,9 @@ export class FailedStarts implements AsyncDisposable {
       }
       throw error;
     }
-    // If the workload's failover to this node has failed, it has no instance here that could have moved with
-    // the volumes, so start it on the target node. Other workloads are started by their application's
-    // controller.
+    // If the start that failed here was a failover, this node has no instance of the workload that could have
+    // moved with the volumes. So start the workload on the target node. Any other workload is started by its
+    // application's controller.
     if (takeover === undefined || !this.#isWanted(request)) return;
     await placer.putBack({ ...request, workloadId: "" }, {
       ...takeover,

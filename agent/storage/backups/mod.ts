@@ -71,7 +71,10 @@ export interface NodeBackupsOptions {
   manager: WorkloadManager;
   volumes: NodeVolumes;
   registers: Registers;
-  /** Returns the volumes that are backed up together with a workload's volumes. */
+  /**
+   * Returns the two sets of volumes that a workload's backup can cover: those of the workloads that must run
+   * on the same node (`group`), and the wider set that is normally backed up at the same time (`joint`).
+   */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   contextsOf: BackupNode["contextsOf"];
   offsite: OffsiteBackups;

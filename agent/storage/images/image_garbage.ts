@@ -228,8 +228,8 @@ export class ImageGarbage {
   }
 
   /**
-   * Removes the names of this node's built images that nothing uses. A name keeps its image from being
-   * deleted, and nobody removes these names by hand.
+   * Untags the images that were built for this node and that nothing uses any more. A named image is never
+   * garbage-collected, and users do not remove these generated names themselves.
    */
   async #removeNames(): Promise<void> {
     const { nodeName, imageRecords, required, nowMs } = this.#options;

@@ -79,7 +79,10 @@ export class Conversions {
     await this.convert();
   }
 
-  /** Converts a volume that may be in use. Its workloads are restarted. */
+  /**
+   * Converts a volume between a plain directory and a disk image, even if it is in use. Its workloads are
+   * restarted.
+   */
   convert(): Promise<void> {
     return this.#interrupt(() => this.#convert((work) => this.#withoutUsers(work)));
   }

@@ -463,8 +463,8 @@ export class VolumeMount {
    */
   async #hasUnrecordedError(): Promise<boolean> {
     if (isErrorOnRecord(this.value) || !await this.copy.primary.hasErrors()) return false;
-    // Ignore the file system's error flag if copying a mirror's data to this node was interrupted, because
-    // the superblock then comes from that mirror.
+    // Ignore the file system's error flag if this node was interrupted while copying the data from a mirror.
+    // The superblock, and so the flag, then came from that mirror, and does not show an error on this node.
     return !(await this.copy.mirror.inspect()).stamp?.isIncomplete;
   }
 

@@ -461,8 +461,9 @@ export class VolumeCopies implements AsyncDisposable {
     let register = copy && registers.records.get(copy.volumeId);
     if (copy === undefined || register?.name !== name) return await this.#identify(volume);
     if (this.stateOf(volume) === "pending") {
-      // This copy was made for a change of the volume whose outcome is unknown. Write the volume's replicated
-      // state unchanged, which settles that: afterwards the change has either committed, or never will.
+      // This copy of the volume was created by an operation that may or may not have committed. Settle that
+      // by rewriting the volume's replicated state unchanged. Afterwards, the operation has either committed
+      // or never will.
       register = await registers.change(register, (current) => current);
     }
     if (this.stateOf(volume) === "foreign") {

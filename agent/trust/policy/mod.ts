@@ -68,7 +68,7 @@ export async function openPolicies(options: PoliciesOptions): Promise<Policies> 
     elapsedMs: () => performance.now(),
     observe,
   });
-  // Ignores the node named in the request, because the policies determine the node.
+  // Ignore any node that the request names, because the policy is evaluated for all nodes.
   const parse = (request: VmSpawnRequest) => parseSpawn({ ...request, node: "" }, parseContext(config));
   const owned = stack.move();
   return {

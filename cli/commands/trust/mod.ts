@@ -55,7 +55,7 @@ export function addIdentityCommands(parent: Command, io: Io, finish: Finish): vo
     });
 }
 
-/** Adds `attest`. */
+/** Adds the command `attest`, which asks a node for a signed statement and verifies it. */
 export function addAttestCommand(parent: Command, io: Io, finish: Finish): void {
   const types = ["node-identity", "state-hash", "workload"] as const;
   addLocalOptions(parent.command("attest")).description(

@@ -33,8 +33,9 @@ const INSTEAD_OF_OWN_ADDRESS = "publish its ports, or use network_mode: host";
 /** Readers for the Compose keys that configure a service's networks and ports. */
 export const NETWORK_KEYS: KeyReaders = {
   ports: readPorts,
-  // The key opens nothing, because services in the same network can reach all of each other's ports. Docker's
-  // socket shows the ports, and Traefik connects to the lowest one by default.
+  // `expose` opens no ports, because services in the same network can already reach all of each other's
+  // ports. The ports are recorded only for the emulated Docker socket, where Traefik uses the lowest one by
+  // default.
   expose(value, { project, service }) {
     const ports = [];
     for (const item of itemsOf(value).filter((each) => !isNull(each))) {

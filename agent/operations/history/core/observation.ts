@@ -124,7 +124,7 @@ export type Outcome =
   | "removed"
   /** The replica has exited, and its restart policy allows no further start. */
   | "gave-up"
-  /** The cluster is still working on the recovery. */
+  /** The cluster is still working on getting the replica running again. */
   | "pending"
   /** The replica would fail over, but this node cannot reach a majority. */
   | "no-majority"

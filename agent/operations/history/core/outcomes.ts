@@ -78,7 +78,7 @@ export function ended(
 ): StoredIncident {
   const { kind, hasHttp, outageMs, startedAtMs } = incident;
   // Count no downtime if the agent was merely stopped and has come back, because containers keep running
-  // without it. This does not apply to an HTTP service whose proxy was down too (`hasHttp`).
+  // without it. An HTTP service (`hasHttp`) still counts as down, because the node's proxy was down too.
   const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
   // Never end an incident before its start, even if the clock was set back.
   return {

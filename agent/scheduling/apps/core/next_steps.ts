@@ -389,8 +389,9 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 }
 
 /**
- * Returns the step that marks a rollout as failed. New replicas that keep running with persistent data must
- * not be rolled back, so this returns no step until it is clear which replicas those are.
+ * Returns the step that marks a rollout as failed. New replicas that are running with persistent data must be
+ * kept rather than rolled back. While it is still unclear which replicas those are, returns no step for a
+ * limited time.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;

@@ -35,7 +35,10 @@ while [ "$1" != -- ]; do
 done
 shift; exec "$@"`;
 
-/** A build whose arguments point to private copies or mounts of the checked inputs. */
+/**
+ * An image build whose arguments refer to private copies or mounts of its input files, so that workloads
+ * cannot swap those files after they were checked.
+ */
 export interface StagedBuild extends ImageBuild {
   /** Command prefix that runs the builder in a private mount namespace. Absent if no mounts are needed. */
   wrapper?: readonly string[];

@@ -6,9 +6,9 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 
 /**
- * Disables the user namespace of each service with a device that only root can open on this node. Reading the
- * Compose file does the same for most devices, but not for those that are normally open to all users, such as
- * /dev/net/tun. Does nothing unless the user is root on a node.
+ * Disables the user namespace of each service that uses a device which only root can open on this node. The
+ * Compose reader already does this for most devices, but assumes that devices such as /dev/net/tun are open
+ * to all users. This function checks the actual permissions. Does nothing unless the user is root on a node.
  */
 export function openRestrictedDevices(mounting: Mounting): void {
   if (!isRootOnNode(mounting)) return;

@@ -8,8 +8,9 @@ import { originOf, type SeededPath } from "./seeded.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
 /**
- * Completes the list of volumes that a deployment seeds. Call this after all other planning. Returns the part
- * of the plan that says which incomplete copies will be deleted.
+ * Adds the `unseeded` paths to the list of volumes that a deployment fills with initial data. Call this after
+ * all other planning. Returns the paragraph of the plan that says which data from interrupted earlier
+ * deployments will be deleted.
  */
 export function planCopyRecord(
   unseeded: readonly SeededPath[],

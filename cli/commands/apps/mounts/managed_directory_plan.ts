@@ -170,8 +170,9 @@ function paragraphOf(plan: Omit<ManagedDirectoryPlan, "paragraph">, facts: Manag
 }
 
 /**
- * Returns the root of the Git repository that contains this directory, unless the directory is a repository
- * itself. This matters because Git does not search for a repository across a mount point.
+ * Returns the root of the Git repository that contains this directory, or undefined if there is none or the
+ * directory is a repository itself. Once a volume is mounted on the directory, Git no longer finds that
+ * repository from inside it, because Git does not search across a mount point.
  */
 function repositoryAround(directory: string): string | undefined {
   if (existsSync(`${directory}/.git`)) return undefined;

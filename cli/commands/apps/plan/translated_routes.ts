@@ -34,7 +34,8 @@ export async function checkTranslatedRoutes(
       );
     });
   const dropped = stored.services.filter(({ name }) => names.includes(name)).map((service) => {
-    // The advice needs the service's key in the Compose file, which can differ from its name in the cluster.
+    // Use the service's key in the Compose file for the error message below. That key can differ from the
+    // service's name in the cluster.
     const { privateLabels } = application.services.find(({ name }) => name === service.name)!;
     return { ...service, name: privateLabels[DOCKER_NAMES.service] ?? service.name };
   });
