@@ -105,8 +105,8 @@ export class Allowlist {
   }
 
   /**
-   * Returns the allowed host paths, like {@linkcode paths}. For callers outside the agent: it uses the
-   * `--allow-*` flags that the agent recorded at its last start.
+   * Returns the host paths that workloads may mount, for callers outside the agent. Unlike {@linkcode paths},
+   * it reads the agent's `--allow-*` flags from the file that the agent wrote at its last start.
    */
   recordedPaths(application?: string): AllowedPath[] {
     return pathsFor(application, Object.values(this.list()).flat());

@@ -300,8 +300,8 @@ export class Creation {
       files: filesInMemory(this.#spec),
       firstHostId,
     });
-    // The default seccomp filter protects the host's kernel, so for a virtual machine it applies to the VMM
-    // and not to the guest.
+    // In a virtual machine, run the guest's process without the default seccomp filter. That filter protects
+    // the host's kernel, so it is applied to the VMM instead.
     const { security } = this.#spec;
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };

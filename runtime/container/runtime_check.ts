@@ -115,8 +115,8 @@ export class RuntimeCheck implements AsyncDisposable {
       this.#record(undefined);
     } catch (error) {
       if (signal.aborted) return;
-      // Keep the previous result on a full disk. That error says nothing about the runtime, and the node must
-      // still accept the commands that free space.
+      // If the test failed because the disk is full, keep the previous result. A full disk says nothing about
+      // the container runtime, and the node must still accept the commands that free space.
       this.#record(isDiskFull(error) ? this.failure : describe(error));
     }
   }

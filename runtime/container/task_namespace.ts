@@ -36,8 +36,8 @@ interface Spec {
 }
 
 /**
- * Returns a container's stored spec without the changes by {@linkcode TaskNamespace.adapt}. The stored spec still contains these
- * changes if an agent was killed during a restart.
+ * Returns a container's OCI spec without the temporary changes that {@linkcode TaskNamespace.adapt} makes for
+ * starting a task. The stored spec still contains these changes if an agent was killed during a restart.
  */
 export function originalSpec(stored: Record<string, unknown>): Record<string, unknown> {
   const { [MOUNTS]: mounts, [SECCOMP]: seccomp, ...annotations } = (stored as Spec).annotations ?? {};

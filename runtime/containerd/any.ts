@@ -15,7 +15,10 @@ export function anyJson(typeUrl: string, value: unknown): Any {
   return create(AnySchema, { typeUrl, value: new TextEncoder().encode(specJson(value)) });
 }
 
-/** Returns the JSON of an OCI spec or a part of it, with the exact value for "unlimited". */
+/**
+ * Returns the JSON of an OCI spec or a part of it. Writes the resource limit "unlimited" as exactly 2^64 - 1,
+ * which a JavaScript number cannot represent.
+ */
 export function specJson(value: unknown): string {
   const text = JSON.stringify(value);
   if (!text?.includes(String(UNLIMITED))) return text;

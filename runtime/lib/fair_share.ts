@@ -7,8 +7,8 @@ import { Buffer } from "node:buffer";
 export interface AttributedLine {
   party: string;
   /**
-   * A category within the lines of one party. When the log is trimmed, the party's share of the space is
-   * divided fairly among its groups.
+   * A category of this log line. When the log is trimmed, the space of each party, such as a user, is divided
+   * fairly among that party's categories.
    */
   group: string;
   text: string;

@@ -37,7 +37,8 @@ export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
     .map((entry) => ({ path: "/bin/sh", args: ["sh", "-c", SET_SYSCTL, ...entry] }));
   return {
     ...spec,
-    // Omit the inheritable and ambient sets, so that only root gets the capabilities, as in Docker.
+    // Omit the inheritable and ambient capability sets. As in Docker, a process then has the capabilities
+    // only if it runs as root.
     process: { ...spec.process, capabilities: { bounding, effective, permitted } },
     mounts: [...spec.mounts.map(privilegedMount), bind("/lib/modules", "ro")],
     linux: {

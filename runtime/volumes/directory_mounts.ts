@@ -206,9 +206,10 @@ export class DirectoryMounts {
     using outer = openWithoutLinks(directory);
     using inner = directory === path ? undefined : outer.open(posix.relative(directory, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
-    // Also check whether the mount that contains the allowed directory has `nosuid`. It is not enough if only
-    // a mount further down has it: a container could rename that mount's parent directory, so that it is
-    // missing after the next boot and files land on the outer file system.
+    // Setuid files count as harmless only if the mount that contains the whole allowed directory has
+    // `nosuid`, as well as the mounts below it. A container could rename the parent of an inner mount point.
+    // That mount would then be missing after the next boot, and the container's files would land on the outer
+    // file system.
     const outerId = mountId(outer.fd);
     return {
       copy,

@@ -1,4 +1,7 @@
-/** Helps containers that bind-mount a path in or above another application's managed directory. */
+/**
+ * Mounts and error messages for containers that bind-mount a path inside another application's managed
+ * directory, or a parent of such a directory.
+ */
 
 import { posix } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";

@@ -272,8 +272,8 @@ export class LiveCopy implements StagedCopy {
       signal,
     });
     await this.#rsync(["--recursive", "--ignore-times"], { paths: copied, signal });
-    // Copy new entries a second time. rsync removes an inherited ACL from a directory or special file only if
-    // the entry already exists.
+    // Copy the newly created entries a second time. A new directory or special file inherits its parent's
+    // ACL, and rsync removes that ACL only from an entry that already exists.
     await this.#rsync(["--recursive"], {
       paths: copied.filter((path) => changes.replaced.has(path)),
       signal,

@@ -134,8 +134,9 @@ export function sandboxed(
     program,
     ...command.args,
   ];
-  // Pass the opened directory as the working directory. A descriptor cannot be mounted in a new mount
-  // namespace, but the working directory moves there with the process.
+  // Pass the opened directory into the sandbox as its working directory. In the sandbox's new mount
+  // namespace, a directory cannot be mounted by a file descriptor from outside, but the working directory
+  // can.
   const enter = opened === undefined ? [] : ["env", `--chdir=${opened.path}`];
   const guard = dropsSetId ? WITHOUT_SETUID : [];
   // Kill the program if the agent dies, so that it does not keep writing alongside a program that the next

@@ -493,8 +493,9 @@ export class ClusterCheck {
           const { nowMs, ...probe } = node.id === nodeId
             ? await this.#probeSelf(request, signal)
             : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
-          // The other node read its clock at some point during the call. So its clock is off only by as much
-          // as that reading lies before the call's start or after its end.
+          // Estimate the offset of the other node's clock. That node read its clock at an unknown moment
+          // during the call, so count only the amount by which its reading lies before the call's start or
+          // after the call's end.
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
             Math.max(0, Number(nowMs) - Date.now());
           node.probe = { ...probe, clockOffsetMs };

@@ -302,8 +302,9 @@ export function endsWithVersion(buffer: Uint8Array, start: number, end: number):
 }
 
 /**
- * Like {@linkcode findHeadEnd}, but for a response head, whose lines may end with a bare LF. In that case the returned offset is
- * only an upper bound and may lie within the body. {@linkcode ResponseHead.parse} returns the exact offset.
+ * Returns the offset after the empty line that ends an HTTP response head, or {@linkcode HEAD_INCOMPLETE}.
+ * Unlike {@linkcode findHeadEnd}, it accepts lines that end with a bare LF. The offset is then only an upper
+ * bound, and {@linkcode ResponseHead.parse} returns the exact one.
  */
 export function findResponseHeadEnd(buffer: Uint8Array, start: number, from: number, end: number): number {
   const headEnd = findCrLfEnd(buffer, start, from, end);

@@ -243,7 +243,8 @@ export class Exchange {
       if (written < request.length) await writeAll(conn, request.subarray(written));
       if (attempt === this.#attempts && !this.options.sendBody) this.#delivery = "written";
     } catch {
-      // The pending read determines the outcome: it fails as well, or returns an early response.
+      // Ignore the failed write. The code that reads the upstream's response either fails too, or receives a
+      // response that the upstream sent early.
     }
   }
 

@@ -13,9 +13,9 @@ import type { ClusterConfig } from "../../config.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 
 /**
- * Maximum number of electors, the members that vote on which node starts a scheduled run. The number is even,
- * because a majority of an even number has a vote to spare: two majorities still overlap if two nodes
- * disagree about one elector.
+ * Maximum number of electors, the members that vote on which node starts a scheduled run. The number is even
+ * so that any two majorities share at least two electors. They then still overlap if two nodes have lists of
+ * electors that differ in one member.
  */
 export const MAX_ELECTORS = 8;
 /** Timeout of a request for another node's vote on who starts a scheduled run, in milliseconds. */

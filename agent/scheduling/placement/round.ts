@@ -213,10 +213,10 @@ export class Round {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
     if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
-      // The node now has more workloads than when it offered to run this one. They may come from placements
-      // that this node began later, but that got there first. Those placements have already counted this
-      // workload on that node, so retry there with a higher limit. Choosing a node again would count this
-      // workload twice.
+      // The chosen node rejected the start, because it has more workloads than when it offered to run this
+      // one. The cause may be other placements by the local node that began later but arrived first. Those
+      // have already assumed that this workload runs there, so retry the same node once with a higher limit
+      // instead of choosing again.
       const others = this.#counts!.least.get(nodeId)! - 1;
       if (this.#timesCrowded++ === 0 && others > maxWorkloads) {
         this.conditions = { siblings, maxWorkloads: others };

@@ -136,7 +136,7 @@ export class Uniqueness {
         const patienceMs = rival.id === id ? EXPIRY_WAIT_MS : SAME_NAME_MS;
         if (rival.waitedMs > patienceMs && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);
-        rival.waitedMs += POLL_MS; // Count the polls instead of measuring real time, so that a stall of this process does not use up the wait.
+        rival.waitedMs += POLL_MS; // Add up the poll intervals instead of measuring real time, so that a stall of this process does not count as time spent waiting for the lock.
         continue;
       }
       // Check again whether the name is in use. Acquiring the lock may have fetched newer state from a node

@@ -68,9 +68,10 @@ export class ImagePlatforms {
       await images.checkPlatform?.(image.imageRef, { digest, signal: scope.signal });
       result.refusal = undefined;
     } catch (error) {
-      // If the image has a digest, any failed lookup means that this node cannot run it: a multi-platform
-      // index that was loaded from an archive can list a variant that no node has. Without a digest, only a
-      // platform mismatch counts, because the image may just not be built yet.
+      // Decide whether the failed lookup means that this node cannot run the image. For an image with a
+      // digest, every failure does, because an image loaded from an archive can list a platform whose data no
+      // node has. Without a digest, only a platform mismatch does, because the image may just not be built
+      // yet.
       result.refusal = digest !== undefined || hasTag(error, "other-platform") ? reasonOf(error) : undefined;
       isFinal &&= hasTag(error, "other-platform");
     }

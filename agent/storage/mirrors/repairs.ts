@@ -114,8 +114,8 @@ export class Repairs {
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
   /**
-   * For each copy's id, the smallest number of bytes that were still to be sent when a resync of that copy
-   * failed.
+   * How far the failed resyncs of each volume copy have come, by the copy's id: the fewest bytes that were
+   * still to be sent at any failure.
    */
   readonly #leastLeft = new Map<string, number>();
   /** Resyncs in progress, by copy id. */

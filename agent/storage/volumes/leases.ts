@@ -52,7 +52,10 @@ export interface LeasesOptions {
 interface Lease {
   name: string;
   copy: VolumeCopy;
-  /** Whether the volume's replicated state may say that its primary must hold a lease. */
+  /**
+   * Whether this node must hold a lease to use the volume. It is set before, and cleared after, the volume's
+   * replicated state says so.
+   */
   isLeased: boolean;
   /**
    * End of the lease that a majority has granted, in milliseconds on the clock of the fence (the watchdog

@@ -23,7 +23,8 @@ export async function up(
   { loaded, ...options }: DeployOptions & { loaded?: LoadedProject },
   io: Io,
 ): Promise<number> {
-  // 1. Load the project, and what the cluster and this machine's Docker know about it.
+  // First step of a deployment: load the project, and what the cluster and this machine's Docker know about
+  // it.
   loaded ??= await loadProject(given, options, io);
   await using journal = new CommandJournal({ ...loaded, options, io, loadRecovery });
   try {

@@ -29,9 +29,9 @@ export type Wait =
    */
   | { kind: "address"; address: string; clients: readonly string[] }
   /**
-   * Holds connections to `count` published ports of this node, starting at `hostPort`. Applies on the
+   * Delays connections to `count` published ports of this node, starting at `hostPort`. Applies on the
    * addresses in `hosts`, or on all addresses if that is absent. Connections from the containers in `spared`
-   * are not held. Address translation happens only after the release.
+   * are not delayed. A connection's target container is chosen only after the delay.
    */
   | { kind: "port"; hostPort: number; count: number; hosts?: readonly string[]; spared: readonly string[] }
   /**

@@ -152,9 +152,9 @@ export class Batch {
   }
 
   /**
-   * Applies a range tombstone, which summarizes many old tombstones of cluster records. Drops the tombstones
-   * that it replaces. If this node has missed any of those deletions, moves the affected records to the
-   * history of lost revisions.
+   * Applies a range tombstone, a single record that stands for many deletions of cluster records. Drops the
+   * individual tombstones that it replaces. If this node still has a record that was deleted, moves that
+   * record to the history of lost revisions.
    */
   #evict(rangeTombstone: RangeTombstone): void {
     this.#rangeTombstones.push(rangeTombstone);

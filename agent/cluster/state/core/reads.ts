@@ -176,7 +176,10 @@ export class Reads {
     return { incarnation, version, root: stateRoot(headerDigest(header), workloads) };
   }
 
-  /** Returns the best instance of each workload (see {@linkcode instances}), oldest workload first. */
+  /**
+   * Returns one instance of each workload, oldest workload first. If a workload has several instances,
+   * returns the one that {@linkcode instances} ranks first.
+   */
   list(): ListedInstance[] {
     const listed: ListedInstance[] = [];
     for (const id of this.#context.instances.ids()) listed.push(...this.instances(id).slice(0, 1));

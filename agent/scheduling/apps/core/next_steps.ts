@@ -176,9 +176,8 @@ function survivors(situation: Situation): Set<string> {
   const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
     const instance = instances.get(replica.id);
-    // Call `failureOf` only for a replica that exists on some node. For a missing replica, the call has a
-    // side effect: it keeps the replica's failed start in the controller's memory, so that the next rollout
-    // would fail at once.
+    // Call `failureOf` only for a replica that exists on some node. For a missing replica, the call would
+    // keep the record of its failed start from being forgotten, and the next rollout would then fail at once.
     return instance !== undefined && instance.workload.status !== "completed" &&
       (failureOf(situation, replica) === undefined || isRunning(instance.workload));
   });
@@ -291,8 +290,8 @@ function keep(
 }
 
 /**
- * Returns a step that adapts the serving revision's global services (one replica per node), if they should
- * now run on a different set of nodes.
+ * Global services have one replica per node. If nodes have joined or left, returns a step that updates the
+ * set of nodes on which the serving revision's global services run.
  */
 function followNodes(situation: Situation): AppStep[] {
   const { serving, instances, memory, nowMs } = situation;

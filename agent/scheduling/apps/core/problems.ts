@@ -52,8 +52,8 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       const instance = observed.instances.get(absent[0]);
       const node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
-      // The replica may still be serving, because a workload with mirrored volumes keeps running without its
-      // node's agent.
+      // Whether the replica may still be serving although its node's agent does not respond. A workload with
+      // mirrored volumes keeps running without the agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
       const verb = mayServe ? "may be" : "is";

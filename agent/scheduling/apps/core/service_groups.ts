@@ -69,9 +69,9 @@ export function tiedGroups(services: readonly Service[]): string[] {
 }
 
 /**
- * Returns an error text if changing from `before` to `services` would force volumes that are now on different
- * nodes onto one node, because services would share them. `nodesOf` returns the names of the nodes that have
- * a volume. `declaredBy` returns the volumes that the image of a replica slot has declared.
+ * Returns an error text if, after changing from `before` to `services`, services would have to run on one
+ * node because they share volumes, but those volumes are now on different nodes. `nodesOf` returns the names
+ * of the nodes that have a volume. `declaredBy` returns the volumes that a replica's image has declared.
  */
 export function joinProblem(
   services: readonly Service[],

@@ -51,9 +51,9 @@ export function checkMounts(
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
-      // A client with an API token may not add a mount inside any project directory. If root has granted this
-      // application host paths, the client may not add other host paths either, because such a path could be
-      // a symlink to a granted one.
+      // Find a mount that a client with an API token may not add. It may not mount anything inside a project
+      // directory. If root has granted this application host paths, it may not mount other host paths either,
+      // because such a path could be a symbolic link to a granted one.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) =>
         isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })

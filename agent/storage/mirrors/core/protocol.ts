@@ -63,8 +63,8 @@ export type Effect =
    */
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
   /**
-   * Overwrites the primary's unmounted copy with a mirror's data. If the two may differ because of damage
-   * (the mirror is disputed), the primary's former data is set aside.
+   * Overwrites the primary's unmounted copy with a mirror's data. If the two copies may differ because one of
+   * them is damaged, the primary's former data is kept as a separate volume.
    */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
   /**

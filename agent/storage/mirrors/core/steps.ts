@@ -45,8 +45,8 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 }
 
 /**
- * Stores a volume's number of copies and size. If a lower number of copies has reduced `minCopies`, raising
- * the number again does not restore it.
+ * Returns the update of a volume's replicated state that sets its number of copies and its size. Lowering the
+ * number of copies below `minCopies` also lowers `minCopies`, which stays low if the number is raised again.
  */
 export function setCopies(
   primary: Primary,

@@ -75,7 +75,10 @@ export function incompleteCopies({ known }: Pick<Deployment, "known">): VolumeOr
   return known.folders?.origins.filter(({ isIncomplete }) => isIncomplete) ?? [];
 }
 
-/** Reports whether a volume is one of the {@linkcode incompleteCopies}. */
+/**
+ * Reports whether an interrupted deployment began to fill this volume with files and did not finish. See
+ * {@linkcode incompleteCopies}.
+ */
 export function isIncomplete(name: string, deployment: Pick<Deployment, "known">): boolean {
   return incompleteCopies(deployment).some(({ volume }) => volume === name);
 }

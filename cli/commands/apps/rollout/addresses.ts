@@ -19,7 +19,8 @@ export function addressLines(
   const isOnNode = scheme === "" && isOwnMachine(apiHost);
   // The third word of SSH_CONNECTION is the server's address.
   const sshServer = io.env("SSH_CONNECTION")?.split(" ").at(2)?.replace(/.*:.*/, "[$&]");
-  // A name without a dot may be an alias that only ssh knows.
+  // Do not show an ssh host name without a dot in the addresses. It may be an alias from the ssh
+  // configuration, which a browser cannot resolve.
   const remoteHost = scheme === "" || apiHost.includes(".") ? apiHost : undefined;
   const host = (isOnNode ? sshServer : remoteHost) ?? nodeHost;
   return urls.map((url) => {

@@ -1,4 +1,7 @@
-/** Step 1 of `up`: read the Compose files, and ask the cluster what it knows about the application. */
+/**
+ * The first step of `hypercore up`: reads the Compose files, and asks the cluster what it knows about the
+ * application.
+ */
 
 import { withDependencies } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";

@@ -55,8 +55,8 @@ export interface ServicePlan {
   /** One entry per service and host port. */
   services: readonly PlannedService[];
   /**
-   * Replicas that receive the requests and connections of their services, by workload id. For `isStandby`, see
-   * {@linkcode PlannedService}.
+   * The replicas that receive the requests and connections of their services, by workload id. `isStandby` has
+   * the same meaning as in {@linkcode PlannedService}.
    */
   receivers: ReadonlyMap<string, { isStandby: boolean }>;
 }
@@ -86,9 +86,9 @@ export function planServices(replicas: Iterable<PlannedReplica>, serving: Servin
 }
 
 /**
- * Returns the name of the application's only service with shared host ports (HTTP ports that other workloads
- * can use too). Returns undefined if there is none, or more than one. During a rollout, services that do not
- * receive requests are ignored if others do, because they are being added or removed.
+ * If exactly one service of an application has shared host ports, returns its name, and otherwise undefined.
+ * Shared ports are HTTP ports that other workloads can use too. If some of these services receive requests,
+ * the others are not counted, because a rollout is adding or removing them.
  */
 function onlyShared(
   groups: ReadonlyMap<string, readonly PlannedReplica[]>,
