@@ -151,8 +151,9 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Applies the network rules of the current policies to all workloads, in the background. Set `isFirst` if
-   * no rules have changed since the containers were adopted, which avoids reading each container again.
+   * Applies the network rules of the current policies to all workloads, in the background. `isFirst` says
+   * that no rules have changed since this agent took over the running containers, so their current rules need
+   * not be read again.
    */
   applyNetworkPolicies({ isFirst = false } = {}): void {
     const context = this.#context;

@@ -13,9 +13,9 @@ export const MAX_INTENTS = 8_192;
 
 interface Intent {
   /**
-   * What was announced about a node that is not a known member yet. `prune` is a forced leave that also
-   * removes the member. If the node joins later, a stored `leave` marks it as leaving, but a stored `prune`
-   * does not.
+   * What gossip has announced about a node that is not a known member yet. `prune` is a forced leave that
+   * also removes the member. When the node later becomes a member, a stored `leave` is applied to it, but a
+   * stored `prune` is not.
    */
   type: "join" | "leave" | "prune";
   ltime: number;

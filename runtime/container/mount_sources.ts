@@ -31,7 +31,10 @@ import { originalSpec } from "./task_namespace.ts";
  */
 const WITH_MOUNT_TABLE = ["runc", "crun", "vm"];
 
-/** Label with the {@linkcode PendingTargets} as JSON. */
+/**
+ * Key of the container label that lists the mounts whose source was changed while the container was running.
+ * Its value is {@linkcode PendingTargets} as JSON.
+ */
 const PENDING_LABEL = `${ENGINE_PREFIX}pendingTargets`;
 
 /**

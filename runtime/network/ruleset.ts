@@ -375,9 +375,9 @@ export function elementChange(
     ),
     ...connectionElements(container).map((element) => `${verb} element ${table} connections { ${element} }`),
   ];
-  // In nft, deleting a missing set element fails, but adding an existing one succeeds. So add the elements
-  // even if they are to be deleted. Create the container's chains first, so that its packets are never
-  // accepted unfiltered.
+  // Always add the set elements, even if they are then deleted, because nft fails to delete a missing element
+  // but accepts adding an existing one. Create the container's chains before adding the elements, so that its
+  // packets are never accepted unfiltered.
   return [
     ...hadRules ? removeChains(table, container.address) : [],
     ...verb === "add" ? addChains(table, container) : [],

@@ -180,8 +180,8 @@ export class Members implements AsyncDisposable {
         Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {
         if (!isLater(keys, this.keyring!.id)) return;
-        // Fetch the cluster's newer keys from that node. This can fail if they cannot be stored, for example
-        // because the disk is full.
+        // The node `nodeId` has newer cluster keys, so fetch them. This fails if they cannot be stored, for
+        // example because the disk is full.
         this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
           log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
         );

@@ -204,8 +204,9 @@ export class ClusterCheck {
   }
 
   /**
-   * Checks the cluster like {@linkcode look}, and also predicts how each node's failure would affect the
-   * applications and workloads. Makes only the predictions that are reliable without probing the nodes.
+   * Checks the cluster's health without probing the nodes, and predicts how each node's failure would affect
+   * the applications and workloads. Omits the predictions that would be unreliable without probes. {@linkcode
+   * look} does the same without predictions.
    */
   async risks(signal: AbortSignal): Promise<CheckResult> {
     const { snapshots, config } = this.#options;

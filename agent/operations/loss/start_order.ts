@@ -48,7 +48,10 @@ export class StartOrder {
     }
   }
 
-  /** Notes that a workload has started, or will not start. */
+  /**
+   * Records that a workload has started or will not start, so that it no longer counts as about to start for
+   * the workloads that depend on it.
+   */
   finish(workload: Starting): void {
     this.#pending.delete(workload);
   }

@@ -237,8 +237,8 @@ export class Coordinator implements AsyncDisposable {
         progress = await this.#expire(repository, { settings, progress });
       } catch (error) {
         signal.throwIfAborted();
-        // A lock held by a reader of the repository is not a problem. It only delays the deletion of expired
-        // backups.
+        // Do not report an error if the repository is locked by a reader. That only postpones the deletion of
+        // expired backups to a later run.
         const isLocked = error instanceof RuntimeError && error.code === "conflict";
         if (!isLocked) problem = `expired offsite backups could not be deleted: ${reasonOf(error)}`;
       }

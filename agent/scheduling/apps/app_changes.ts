@@ -256,7 +256,10 @@ export class AppChanges {
     return this.#directories.takeHome(...args);
   }
 
-  /** See {@linkcode HostDirectories.reservePaths}. */
+  /**
+   * Records whether the root user is about to grant host paths to an application, so that API tokens cannot
+   * gain access to them; see {@linkcode HostDirectories.reservePaths}.
+   */
   reservePaths(...args: Parameters<HostDirectories["reservePaths"]>): Promise<void> {
     return this.#directories.reservePaths(...args);
   }

@@ -129,8 +129,8 @@ export class History {
     }
     const counts = new Map<ListedLog, number>();
     for (const { log, count } of last) counts.set(log, (counts.get(log) ?? 0) + count);
-    // Use the full `tail` for a log whose lines are all wanted. It may have grown since it was counted, and
-    // the exact count would then cut off its first lines.
+    // If all of a log's lines are wanted, request `tail` lines from it instead of the counted number. The log
+    // may have grown since it was counted, and the counted number would then omit its first lines.
     for (const [log, size] of sizes) if ((counts.get(log) ?? 0) === size) counts.set(log, tail);
     return counts;
   }

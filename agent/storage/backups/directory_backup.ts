@@ -278,8 +278,8 @@ async function markChanged(
   },
 ): Promise<void> {
   const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
-  // Use `-execdir` for a running workload, because it could replace a component of a path with a symbolic
-  // link.
+  // Use `-execdir` if the workload is running. With `-exec`, the workload could redirect the command to
+  // another file by replacing a parent directory with a symbolic link.
   const touch = [isLive ? "-execdir" : "-exec", ...TOUCH_ACCESS_TIME, "{}", "+"];
   const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
   const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // Use a fixed PATH, because `find -execdir` refuses one that contains a relative directory.

@@ -246,8 +246,9 @@ export function spareImageNodes(
 function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): boolean {
   const request = workload.sourceRequest!;
   if (hasEnded(workload) || !isPortable(request)) return false;
-  // Treat stopped replicas and workloads with volumes as able to start on another node. If their node is
-  // lost, `start` replaces a stopped replica, and `node lost` restarts any workload that has volumes.
+  // Evaluate the workload as if it were running, and as if it were rescheduled automatically if it has
+  // volumes. An operator can bring such workloads up on another node: `start` does so for a stopped replica,
+  // and `node lost` for any workload with volumes.
   const respawns = isRespawning || requestedVolumes(request).length > 0;
   const failover = failoverOf(workload, { status: "running", respawns });
   return failover.failsOver || failover.reason === "writes-share" ||

@@ -73,8 +73,9 @@ export class Witness {
    */
   readonly #judgements = new SingleFlight<Verdict, never>();
   /**
-   * Recent decisions of this witness that a volume's primary is at fault, by the ids of the nodes involved.
-   * Each has the mirror nodes that were healthy, and a monotonic time at which it expires.
+   * Cache of this node's recent verdicts, as a third party, that a volume's primary node and not its mirrors
+   * is at fault. The key is made of the ids of the nodes involved. `successors` are the mirror nodes that
+   * were healthy, and `untilMs` is the monotonic time at which the verdict expires.
    */
   readonly #kept = new Map<string, { successors: string[]; untilMs: number }>();
 

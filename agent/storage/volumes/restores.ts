@@ -89,8 +89,8 @@ export class Restores {
     await requireUnused(restore.register.name);
     await this.#restore([restore], async ([{ known, update }]) => {
       await requireUnused(known.name);
-      // Force the change of the volume's replicated state if there is no majority. Failed voters of a removed
-      // volume are never replaced, so all of them may be gone.
+      // Update the removed volume's replicated state even without a majority of the nodes that vote on it.
+      // Those nodes are not replaced after a volume's removal, so all of them may be gone by now.
       await registers.force(known, update);
     });
   }

@@ -212,8 +212,8 @@ export async function uninstall(
     exists: (path) => existsSync(machine.root + path),
     service,
   });
-  // Clean up the kernel's state after the agent has stopped, but before the executable is removed, so that a
-  // failed command can be repeated.
+  // Split the uninstall steps, to remove the agent's leftovers from the kernel after the agent has stopped
+  // and before its executable is deleted. If that removal fails, the user can then still repeat the command.
   const last = steps.findIndex((step) => step.kind === "remove" && step.path === executablePath(options));
   const split = last === -1 ? steps.findLastIndex(({ kind }) => kind === "systemctl") + 1 : last;
   const mayInspect = machine.root === "" && Deno.uid() === 0;

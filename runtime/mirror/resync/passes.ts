@@ -79,8 +79,9 @@ async function copyDifferences(
 }
 
 /**
- * Like {@linkcode findDifferences}, but throws {@linkcode CopiesDifferError} at the first difference. A hole
- * counts as equal to written zeros.
+ * Compares the local copy of a volume with a mirror's, and throws {@linkcode CopiesDifferError} at the first
+ * difference. A hole counts as equal to written zeros. The result has the same form as that of {@linkcode
+ * findDifferences}.
  */
 async function requireEqual(peer: Peer, options: Options): ReturnType<typeof findDifferences> {
   let doneBytes = 0;

@@ -43,8 +43,9 @@ export class Remover {
           `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
         throw refusal(action, "unavailable", reason);
       }
-      // Remember which images the application runs, unless a rollout is in progress. During a rollout, the
-      // old images may be unusable, because a newer image may already have upgraded a database's files.
+      // Save the image versions that the application runs, for its next deployment. Skip this during a
+      // rollout, when a newer image may already have upgraded a database's files so that the old image cannot
+      // use them.
       const rollout = store.rollout(name)?.value;
       if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
         const serving = store.revision(name, rollout.serving)?.services ?? [];

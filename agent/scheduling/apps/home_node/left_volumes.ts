@@ -205,9 +205,9 @@ export class LeftVolumes {
   }
 
   /**
-   * Returns the id of the node on which volumes that are used together should be gathered. This is the node
-   * with the volume of a managed directory, if there is one. Otherwise, if some of the volumes are on an
-   * unreachable node, it is a reachable node that has one of the others.
+   * Returns the id of the node to which volumes that are used together should be moved. Prefers the node that
+   * has the volume of a managed directory. Otherwise, if some volumes are on an unreachable node, chooses a
+   * reachable node that has one of the others. Returns undefined if neither applies.
    */
   #gatheringNode(held: readonly Register[]): string | undefined {
     const { homes } = this.options.volumeRecords;

@@ -202,8 +202,9 @@ function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boo
 }
 
 /**
- * Returns whether `mount` gives no more access than `granted`. The paths must be equal. Even a subdirectory
- * of `granted` could give more access, because root's deployment may hide it under another mount.
+ * Returns whether `mount` gives no more access than the mount `granted`, which the root user has deployed.
+ * The host paths must be equal. A subdirectory is not accepted, because root's deployment may have hidden
+ * that subdirectory under another mount.
  */
 function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   const path = hostPathOf(mount, folders);

@@ -74,8 +74,9 @@ export async function reviewConsent(
 ): Promise<Consent> {
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
-  // A permission (grant), such as access to the host network, is in this list only if the application lacks
-  // it now. Always ask for it, because root may have withdrawn it since the stored consent.
+  // Decide whether an access still needs the user's consent. A grant, such as for the host network, always
+  // does, even if the user has consented before: it is listed only if the application lacks it now, so root
+  // may have withdrawn it.
   const isNew = (reach: ExternalAccess) =>
     reach.kind === "grant" || keysOf(reach).some((key) => !given.has(key));
   const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })

@@ -125,7 +125,10 @@ async function undoStored(
   await Deno.remove(`${path}.json`);
 }
 
-/** Reports whether a journal has changes that only a migration from or to Docker makes. */
+/**
+ * Reports whether a deployment's undo journal belongs to a migration from or to Docker, judging by the kinds
+ * of changes that it records.
+ */
 function isMigration(
   { images, covers, stoppedProjects, takeOvers, liftedBarriers, departures }: Changes,
 ): boolean {

@@ -29,7 +29,7 @@ export class LoggedOutput {
     this.#log = file;
   }
 
-  /** Writes only to the log. */
+  /** Writes text to the log file, without showing it on the terminal. */
   log(text: string): void {
     try {
       this.#log?.writeSync(new TextEncoder().encode(stripVTControlCharacters(text)));

@@ -97,8 +97,8 @@ async function returningProjectOf(
   { application, folder, cwd, env, selection, services }: MigrationToDocker,
   { options, api, io }: Undoing,
 ) {
-  // Explicitly set the options that the stored selection lacks to undefined. JSON has dropped them, so the
-  // current command's values, which are for another project, would otherwise apply.
+  // Use the Compose options that were stored for this project, and set the missing ones to undefined
+  // explicitly. Otherwise they would be inherited from the current command, which may be for another project.
   const own = selection &&
     { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
   return {
