@@ -196,7 +196,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   const { core, view, network, records, locks, registryLogins, members: { enrolled } } = cluster;
   const { registers, registers: { records: volumeRecords }, backupRecords, imageRecords } = stored;
   const { apps, schedules } = desired;
-  // The volumes are disposed after the backups, which use them, and before the node leaves the cluster.
+  // The stack disposes in reverse order. Add the volumes here, so that they are closed after the backups,
+  // which use them, but before the node leaves the cluster.
   const volumes = stack.use(disk.volumes);
   volumes.sharers = stack.use(new DirectorySharers({ manager, homes: volumeRecords.homes, log }));
   volumes.readDirectories = stack.add(

@@ -72,7 +72,7 @@ export class AccessCollector {
     try {
       return this.#isProject && isWithin(resolvePath(path).realPath, this.folder);
     } catch {
-      return false; // The path has a loop of symbolic links, or leads into /proc.
+      return false; // the path cannot be resolved, because it has a loop of symbolic links or leads into /proc
     }
   }
 

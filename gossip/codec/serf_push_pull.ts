@@ -18,8 +18,8 @@ export interface EventSlot {
  */
 export interface KnownSlots {
   /**
-   * If the reader is positioned at an event slot that this node already has, skips over it and returns true.
-   * Otherwise returns false and leaves the reader unchanged.
+   * Skips the next group of a peer's user events (a slot, with one Lamport time) if this node already has it,
+   * and returns true. Otherwise returns false and leaves the reader unchanged.
    */
   skip(reader: MsgpackReader): boolean;
   /**

@@ -448,7 +448,10 @@ export class MergeRules {
 const MAX_INCARNATION = 0xffff_ffff;
 /** Incarnation above which only small increases are accepted, so that a forged message cannot exhaust the range. */
 const HIGH_INCARNATION = 0xff00_0000;
-/** Maximum accepted increase of an incarnation above {@linkcode HIGH_INCARNATION}. */
+/**
+ * Once a node's incarnation number is above {@linkcode HIGH_INCARNATION}, the largest increase that is
+ * accepted from a single message.
+ */
 const MAX_HIGH_INCARNATION_STEP = 64;
 /**
  * Range of incarnation numbers above {@linkcode HIGH_INCARNATION} that only a node's own alive messages may

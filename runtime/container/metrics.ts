@@ -50,8 +50,8 @@ export class TaskMetrics {
     const counted = this.#readCgroup(id, options);
     if (counted !== undefined) return counted;
     const fresh = await this.#readFresh(id, options).catch((error) => {
-      // Fall back to the last metrics. Shims return various errors between the exit of a process and the
-      // removal of its cgroup.
+      // If reading fails, return the container's last known metrics. Shims return various errors between the
+      // exit of a process and the removal of its cgroup.
       const last = this.#last.get(id);
       if (last === undefined || options.signal?.aborted) throw error;
       return last;

@@ -52,7 +52,10 @@ const FAST_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, {
 const PARALLEL_REQUESTS = 16;
 /** Timeout of a QMP session with the front-end daemon, in milliseconds. */
 const TIMEOUT_MS = 60_000;
-/** Interval between the probes of {@linkcode FrontEnd.supervise}, in milliseconds. */
+/**
+ * How often {@linkcode FrontEnd.supervise} checks that the QEMU daemon behind a volume's loop device still
+ * responds, in milliseconds.
+ */
 const PROBE_MS = 10_000;
 /**
  * Default time after which an unresponsive front end (the QEMU daemon behind a volume's loop device) is

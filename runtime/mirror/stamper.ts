@@ -112,8 +112,9 @@ export class Stamper {
   }
 
   /**
-   * Writes the next version stamp to the copies, and starts a new dirty bitmap for a mirror. The new bitmap
-   * replaces the old one only if `isStillServed` reports afterwards that the mirror still receives all
+   * Records a checkpoint from which a later resync of a mirror can start. Writes the next version stamp (a
+   * counter of how recent the data is) to the volume's copies, and starts a new dirty bitmap for the mirror.
+   * The old bitmap is dropped only if `isStillServed` then confirms that the mirror still receives all
    * writes.
    */
   async checkpoint(

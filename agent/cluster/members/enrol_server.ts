@@ -43,8 +43,8 @@ type Findings = Partial<
 >;
 
 /**
- * The address that this node advertises, which can change when it enrols another node. `reachedAt` is the
- * local IP address of the connection that carries the join request.
+ * Access to the address that this node advertises to the cluster, which can change when it admits a new node.
+ * In the methods, `reachedAt` is the local IP address to which the new node has connected.
  */
 export interface MemberAddress {
   /**

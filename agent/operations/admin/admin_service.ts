@@ -186,8 +186,8 @@ function memberMessage(
   return {
     id,
     name,
-    // Report a stale node as failed. The failure detector, which triggers failovers, notices failures sooner
-    // than Serf.
+    // Report a node whose heartbeats have stopped ("stale") as failed, even if Serf still lists it as alive.
+    // Failovers follow the heartbeats, which reveal a failure sooner than Serf.
     status: node?.life === "stale" ? "failed" : status,
     tags,
     address: formatHostPort(address),

@@ -68,8 +68,8 @@ export class LateWork {
       return this.isFull ? await done : false;
     };
     try {
-      // Wait until the work finishes or the deadline passes. If the signal aborts, ignore the deadline and
-      // wait for the work to finish.
+      // Wait until the work finishes or the deadline passes. If the signal aborts, the work is canceled, so
+      // wait for it to end regardless of the deadline.
       if (await (deadlineMs === Infinity ? done : Promise.race([done, expire().catch(() => done)]))) {
         return true;
       }

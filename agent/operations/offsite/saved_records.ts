@@ -147,8 +147,9 @@ async function rollOutAgain(
   const key = revisionKey(number, newId());
   const value = create(AppRevisionSchema, {
     ...base.value,
-    // Configure all services as if they ran on another node than the one with the project directory (the home
-    // node). A node of the new cluster may have the home node's name, but does not have its files.
+    // Remove the services' bind mounts of project files, so that they use the stored copies on any node. The
+    // recovered cluster may have a node with the same name as the old home node, but that node does not have
+    // the project directory.
     services: base.value.services.map((release) => ({
       ...release,
       service: { ...release.service!, template: awayFromHome(release.service!.template!) },

@@ -220,7 +220,7 @@ export class Http2Passthrough implements Connection, Watched {
     try {
       await writeAll(this.options.upstream.conn, frames);
     } catch {
-      this.#isWorkloadLost = true; // The pending read reports the lost connection.
+      this.#isWorkloadLost = true; // no need to throw: the pending read from the workload reports the lost connection
     }
   }
 

@@ -101,7 +101,7 @@ export class WorkloadDatagrams implements Datagrams {
         if (hostname === this.workload.hostname && port === this.workload.port) return datagram.slice();
       }
     } catch {
-      return undefined; // The socket was closed.
+      return undefined; // receiving fails once the socket is closed
     }
   }
 

@@ -20,8 +20,8 @@ const NEWLINE = 10;
 /** Reads the log lines that already exist when a call begins. */
 export class History {
   /**
-   * For each log, where to continue following it once its existing lines have been read, oldest log first. If
-   * the container was removed, following continues with any later container that has the same id.
+   * For each log, the position from which to follow it after its existing lines have been read, oldest log
+   * first. If the log's container was removed, a later container with the same id is followed.
    */
   readonly rests = new Map<ListedLog, LogRange>();
   readonly #request: ReadLogsRequest;

@@ -90,8 +90,8 @@ async function download(
     else await network.peer(node.id).fetchImage(image, { signal, timeoutMs: NO_TIMEOUT });
   } catch (error) {
     signal.throwIfAborted();
-    // Do not warn about a node with a different CPU architecture. It only stores the data, and `check`
-    // reports if no other node could take over.
+    // Do not warn if the image does not fit the node's CPU architecture. That node then only stores the
+    // volumes' data, and `hypercore check` reports if no other node could run the workload.
     if (hasTag(error, "other-platform")) return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
     return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to pull it: ${

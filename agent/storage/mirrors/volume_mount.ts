@@ -300,8 +300,8 @@ export class VolumeMount {
    */
   async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
-    // Ask other nodes whether the mirrors may be dropped without holding the lock, so that an unmount need
-    // not wait for their answers.
+    // Ask other nodes whether the stalled mirrors may be dropped. Do this outside the volume's lock, so that
+    // an unmount need not wait for their answers.
     if (drop !== undefined && await this.#mayDropMirrors({ needsGrace: drop.kept.length === 0 })) {
       await this.#turn.runExclusive(async () => {
         if (!this.isOpen || this.value.epoch !== drop.epoch) return;

@@ -239,9 +239,9 @@ class HealthWatch implements AsyncDisposable {
   }
 
   /**
-   * Limits how many of the long-lived shells that run health checks start at once, because after an upgrade
-   * all workloads need a new one at the same time. A starting workload skips the limit, because a deployment
-   * is waiting for its first check.
+   * Waits until this workload may start the long-lived shell that runs its health checks. Concurrent starts
+   * are limited, because after an upgrade all workloads need a new shell at once. A starting workload does
+   * not wait, because a deployment is waiting for its first check.
    */
   async #awaitShellTurn(): Promise<DisposableStack> {
     const { shellStarts, setTimer } = this.#options;

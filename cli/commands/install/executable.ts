@@ -149,7 +149,7 @@ export async function stage(
 /** Returns the path of this program's executable. Throws {@linkcode CommandError} if the program runs from a source checkout. */
 export function ownExecutable(io: Pick<Io, "env">, build: string): string {
   if (build === "compiled") return Deno.execPath();
-  // Set by the launcher of the self-extracting build.
+  // In the self-extracting build, the launcher sets this variable to the path of the executable.
   const path = io.env("HYPERCORE_EXECUTABLE");
   if (path !== undefined) return Deno.realPathSync(path);
   throw new CommandError(

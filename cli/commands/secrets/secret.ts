@@ -21,7 +21,7 @@ export async function secretSet(
   options: ClientOptions & { fromFile?: string; json?: true },
   io: Io,
 ): Promise<number> {
-  // The error omits the argument, which may contain the secret value.
+  // Do not repeat the argument in the error message, because it may contain the secret's value.
   if (name.includes("=")) {
     throw new UsageError("give only the name: the value is read from standard input or --from-file");
   }

@@ -162,7 +162,7 @@ export type HandshakeRefusal = keyof typeof REFUSALS;
 /** Names of all reasons of failed handshakes. */
 export const REFUSAL_NAMES = Object.keys(REFUSALS) as readonly HandshakeRefusal[];
 
-/** Returns the wire code of a reason. */
+/** Returns the numeric code with which the reason for a refused handshake is sent to the other node. */
 export function refusalCode(refusal: HandshakeRefusal): number {
   return REFUSALS[refusal].code;
 }

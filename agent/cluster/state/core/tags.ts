@@ -89,7 +89,10 @@ export const GOSSIP = {
   heartbeat: "hypercore_heartbeat",
   /** A `hypercore.v1.Doubt`, which reports that a node's heartbeats are missing. */
   doubt: "hypercore_doubt",
-  /** A record that a node has written, encrypted for members; see `agent/cluster/records/record_sync.ts`. */
+  /**
+   * Gossip message that carries a cluster record which a node has just written, encrypted so that only
+   * members can read it. See `agent/cluster/records/record_sync.ts`.
+   */
   record: "hypercore_record",
   /**
    * A cluster event that only one node has observed, encrypted for members; see

@@ -53,8 +53,8 @@ export class CommandCore {
       ballot.fitness,
       this.#problem === undefined ? FITNESS.ready : FITNESS.lastResort,
     );
-    // A node whose link drops large packets counts as having no quorum. It cannot receive election state, so
-    // it would not learn that another node has taken over, and would undo that node's `update` calls.
+    // Treat this node as having no quorum if its link drops large packets. It then cannot receive the other
+    // nodes' election state, so it would keep running the ingress command after another node has taken over.
     const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
     // If the ingress command's `update` has recently failed here, do not try to take the ingress from a
     // working node: publish no affinity score. Otherwise a node on which `check` succeeds but `update` fails
@@ -65,9 +65,8 @@ export class CommandCore {
     const outranked = this.#preemption.tick(own, ballot);
     if (role.kind === "elected" || outranked !== undefined) {
       [this.#term, this.#sent, this.#isPending] = [nextTerm(ballot.others), undefined, true];
-      // Call the operator's ingress command with `update` once more later. The node that had the ingress
-      // before can still call the command until it learns of this takeover, which could undo this node's
-      // update.
+      // Schedule a second `update` call of the operator's ingress command. The previous ingress node may run
+      // the command once more before it learns of this takeover, which would undo this node's first update.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
       // This node is no longer the ingress node. Wait a full interval before calling the operator's program

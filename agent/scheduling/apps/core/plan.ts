@@ -86,7 +86,8 @@ function fieldChanges(before: Service | undefined, after: Service): FieldChange[
   const names = before === undefined
     ? ["image_ref"]
     : [...new Set([...Object.keys(old), ...Object.keys(new_)])];
-  // A missing digest is no change: it is resolved from the tag when the first replica starts.
+  // Do not count a missing image digest in the new settings as a change. The digest is resolved from the tag
+  // when the first replica starts.
   const isChanged = (field: string) =>
     old[field] !== new_[field] && (field !== "image_digest" || new_[field] !== undefined);
   return names.filter(isChanged).map((field) => {

@@ -51,7 +51,8 @@ export function planRollingCapacity(
 ): { problem: string } | RollingCapacityPlan {
   const together = planCapacity(replicas, cluster);
   if (!("problem" in together)) return { ...together, forcedOrders: {} };
-  // Never force a rolling update on a `stopFirst` service, which must not run in two versions at once.
+  // Find the services whose rolling update could be reordered to save capacity. Leave out services with
+  // `stopFirst`, which must never run in two versions at once.
   const names = new Set(
     replicas.filter(({ service, lanes }) => lanes > 1 && !service.stopFirst).map(({ service }) =>
       service.name

@@ -175,8 +175,9 @@ export class ProjectGuard {
 }
 
 /**
- * Returns the new value of `AppFolders.root_mounts`. The mounts that `checkout` recorded for a service are
- * kept until that service is deployed.
+ * Returns the mounts of host paths that root has deployed for these services, as the new value of
+ * `AppFolders.root_mounts`. The mounts that `hypercore checkout` recorded for a service are kept until that
+ * service is deployed.
  */
 function nodeMounts(
   services: readonly Service[],

@@ -29,8 +29,8 @@ export function isDisputed({ mirroring }: Register, id: string): boolean {
 }
 
 /**
- * Returns whether a volume's file system has had an error before the current one. The damage may then be in
- * all copies, so that each failover to a mirror would only cause the next one.
+ * Returns whether a volume's file system has an error, and has had one before. The damage may then be in all
+ * copies, so that failing over to a mirror would only lead to the same error and another failover.
  */
 export function hasRepeatedError({ mirroring }: Register): boolean {
   return mirroring?.hasError === true && mirroring.errorCount! > 1;

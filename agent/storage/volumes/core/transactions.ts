@@ -132,8 +132,8 @@ function decisionIn(value: Register, stepId: string): Register | undefined {
 }
 
 /**
- * Completes a transaction on several volumes if it has committed, and aborts it otherwise. The first volume's
- * state is completed last, because it records the decision.
+ * Completes a transaction on several volumes if it has committed, and aborts it otherwise. Updates the first
+ * volume last, because that volume's replicated state records whether the transaction has committed.
  */
 function* endStep(
   { id: stepId, volumes: [first, ...others] }: Pick<Transaction, "id" | "volumes">,

@@ -314,7 +314,7 @@ export function dataRoot(io: Pick<Io, "readTextFile">): string {
   try {
     return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
   } catch {
-    return DEFAULT_ROOT; // Most machines have no daemon.json.
+    return DEFAULT_ROOT; // daemon.json is missing, as on most machines, or unreadable
   }
 }
 
