@@ -213,7 +213,10 @@ export class Serf implements AsyncDisposable {
     return this.#joiner.join(addresses, { ...options, signal: this.#orStop(options.signal) });
   }
 
-  /** Like {@linkcode join}, but retries with jittered exponential backoff until a member responds. */
+  /**
+   * Joins the cluster through these addresses. Unlike {@linkcode join}, retries with jittered exponential
+   * backoff until a member responds.
+   */
   retryJoin(addresses: readonly string[], options: RetryOptions = {}): Promise<number> {
     return this.#joiner.retry(addresses, { ...options, signal: this.#orStop(options.signal) });
   }

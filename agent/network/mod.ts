@@ -80,7 +80,7 @@ export interface NetworkOptions {
   /** `failure` is the reason why this node cannot start containers. */
   runtimeCheck: { readonly failure: string | undefined };
   addresses: { read: IngressOptions["machineNetwork"] };
-  /** `onChange` publishes this node's state. */
+  /** Callbacks into subsystems that are opened later. `onChange` publishes this node's state. */
   later: { onChange: () => void } & Pick<IngressOptions, "isHome" | "hasRollout">;
 }
 

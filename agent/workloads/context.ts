@@ -305,7 +305,10 @@ export class WorkloadContext {
     return onceJoined(this.options.transfers());
   }
 
-  /** Returns the checks for replicas that write to a network share. Throws like {@linkcode transfers}. */
+  /**
+   * Returns the object that keeps a replica which writes to a network share from running on two nodes at
+   * once. Throws if this node has not joined its cluster yet.
+   */
   shareWriters(): ShareWriters {
     return onceJoined(this.options.shareWriters());
   }

@@ -153,7 +153,7 @@ export interface ImageBuild {
   image: string;
   /** Arguments of `docker build`. The last one is the context: an absolute path or a URL. */
   arguments: readonly string[];
-  /** Set by `pull_policy: build`. */
+  /** Whether every deployment builds the image, even if it exists. Set by `pull_policy: build`. */
   isAlwaysBuilt?: true;
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;

@@ -171,7 +171,7 @@ export class ProbeContainer {
     this.#specs = new HostSpecBuilder({ dir, layerFiles, containerdNamespace: client.namespace });
   }
 
-  /** Runs the container with the OCI runtime at the path `program`. Throws the reason if that fails. */
+  /** Runs a test container with the OCI runtime at the path `program`. Throws the reason if that fails. */
   async run(program: string, signal: AbortSignal): Promise<void> {
     const { dir, runtimeStateRoot, client } = this.#options;
     const bundle = `${dir}/${PROBE_ID}`;

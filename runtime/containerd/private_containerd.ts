@@ -70,7 +70,8 @@ export class PrivateContainerd {
     const noted = Number(await readIfThere(this.#pidFile));
     if (this.#isOurs(noted)) return containerdProcess(noted, this.#endOf(noted));
     if (await readIfThere(this.#configFile) === undefined) return undefined; // Without a configuration file, no agent has ever started a private containerd.
-    // The earlier agent may have been killed before it wrote the pid file.
+    // Search all processes for containerd, because the earlier agent may have been killed before it wrote the
+    // pid file.
     for (const pid of readdirSync("/proc").map(Number)) {
       if (!this.#isOurs(pid)) continue;
       await this.#note(pid);

@@ -104,7 +104,10 @@ async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncG
   if (filled > 0 && !signal?.aborted) yield { data: buffer.slice(0, filled), end: position };
 }
 
-/** Like {@linkcode readLogParts}, but yields only the data of each part, without its offset. */
+/**
+ * Reads a container's log, and yields its data in chunks. Use {@linkcode readLogParts} to also get each
+ * chunk's offset.
+ */
 export async function* readLog(
   log: LogFile,
   options: ReadLogOptions = {},

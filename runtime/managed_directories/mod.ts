@@ -183,8 +183,8 @@ export class ManagedMounts {
       await stopContainers?.();
       using files = await this.openFiles(managed).catch(ignoreAbsentFiles);
       const writers = await remainingWriters(managed.id, files);
-      // Also check for writers on those mounts of the volume that could not be unmounted, because later
-      // mounts hide them.
+      // Some mounts of the volume could not be unmounted, because later mounts hide them. Check whether
+      // programs are writing through those mounts too.
       for (const { path } of liveMountsIn(readMountTable(), managed.id)) {
         writers.push(...await programsIn(path, { isWriting: true }));
       }

@@ -104,7 +104,9 @@ export function canonicalIpv6Cidr(text: string): string | { reason: string } {
     : { reason: `it has host bits; did you mean ${cidr}?` };
 }
 
-/** Like {@linkcode intersectCidr}, for IPv6 networks in canonical form. */
+/**
+ * Returns the intersection of two IPv6 networks in canonical CIDR form, or undefined if they do not overlap.
+ */
 export function intersectIpv6Cidr(a: string, b: string): string | undefined {
   const prefixOf = (cidr: string) => Number(cidr.split("/")[1]);
   const [wide, narrow] = prefixOf(a) <= prefixOf(b) ? [a, b] : [b, a];

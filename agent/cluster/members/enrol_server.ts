@@ -53,8 +53,8 @@ export interface MemberAddress {
    */
   after(reachedAt: string): HostPort;
   /**
-   * Runs `enrol`, which admits a node that connected to this node's address `reachedAt`, and returns its
-   * result. If that is true, this node advertises the address that `after(reachedAt)` returns from then on.
+   * Runs `enrol`, which tries to admit a node that connected to this node's address `reachedAt`. Returns
+   * whether the node was admitted. If so, this node advertises the address `after(reachedAt)` from then on.
    */
   during(reachedAt: string, enrol: () => Promise<boolean>): Promise<boolean>;
 }

@@ -63,8 +63,8 @@ export class OwnAddress {
   }
 
   /**
-   * The address that a successful join has used, or the address that has since replaced it. The node should
-   * persist it.
+   * The address of this node that is known to work, because a successful join has used it. If the machine's
+   * address has changed since, this is the successor of that address. The node should persist it.
    */
   get proven(): InterfaceAddress | undefined {
     return this.#proven;

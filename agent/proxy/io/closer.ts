@@ -110,8 +110,9 @@ export class Closer implements Watched {
   #cutSoon(conn: WriteHalf<NetConn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
-    // Make this object the last one in each periodic check of deadlines. It can then close the connections
-    // that have just timed out, without waiting for the next check.
+    // Move this object to the end of the list of deadlines, so that each periodic check reaches it last. It
+    // can then close the connections that timed out earlier in the same check, without waiting for the next
+    // one.
     this.options.deadlines.remove(this);
     this.options.deadlines.add(this);
     this.deadlineMs = -Infinity;

@@ -431,8 +431,9 @@ export class Preflight {
       for (const [at, replicas] of services.entries()) {
         const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
         const { name: service, template } = replicas[0].service;
-        // Find the removed services whose files the new service would also use. An older node cannot compare
-        // the mounts. In that case, assume this of every removed service with data on that node.
+        // Find the removed services whose files the new service would also use. A node with an older version
+        // cannot compare their mounts. For such a node, assume that every removed service with data there
+        // shares files with the new one.
         const earlier = answer.hasComparedMounts || !hasData(template!)
           ? servicesOnSameData
           : servicesWithData(options.removed, nodeId);

@@ -120,8 +120,9 @@ export class FutureTimes {
   }
 
   /**
-   * Reads the clocks of this node and of the nodes that store its backups. Returns the latest of these
-   * readings, and the backup times that are later still.
+   * Finds the backups whose timestamps lie in the future. Reads the clocks of this node and of the nodes that
+   * store its backups. Returns the time of the clock that is furthest ahead, and the backup times that are
+   * later than that.
    */
   async #examine(open: readonly OpenRepository[], run: Run): Promise<{ times: number[]; clockMs: number }> {
     const { core, repositories, repositoryNodes, backupRecords, nowMs } = this.#options;

@@ -112,8 +112,8 @@ export class VolumeCopies implements AsyncDisposable {
   readonly #closing = new AbortController();
   readonly #reads = new Semaphore(MAX_FIRST_READS);
   /**
-   * For each volume, the first request to the voting nodes for its replicated state since the agent started,
-   * by volume id.
+   * For each volume id, this agent's first read of the volume's replicated state from the nodes that vote on
+   * it.
    */
   readonly #asked = new Map<string, Promise<unknown>>();
   /** Names of the volumes whose local copies may not yet match the volumes' replicated state. */

@@ -29,8 +29,8 @@ export async function projectPart(
   { services }: Pick<AppState, "services">,
   { options, io, orphans }: Lookup & {
     /**
-     * Only for `down`. `remove` if `--remove-orphans` was given, and `as configured` to follow
-     * COMPOSE_REMOVE_ORPHANS.
+     * How to treat orphans, the deployed services that are not in the Compose files. `remove` if
+     * `--remove-orphans` was given, and `as configured` to follow COMPOSE_REMOVE_ORPHANS. Set only by `down`.
      */
     orphans?: "remove" | "as configured";
   },

@@ -51,8 +51,8 @@ export function readExcludedDirectories(value: Value, { template, service }: Ser
 }
 
 /**
- * Applies the keys of `deploy` whose effect depends on the service's pinned directories, the bind mounts that
- * tie it to one node.
+ * Applies `max_replicas_per_node` and `update_config.order` from a service's `deploy` section. Their effect
+ * depends on whether bind mounts tie the service to one node.
  */
 export function completeDirectories({ section, project, template }: ServiceDraft): void {
   const deploy = entryOf(section, "deploy");

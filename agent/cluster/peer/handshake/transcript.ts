@@ -111,7 +111,10 @@ export interface IdentityProver {
   prove(bytes: Uint8Array): Uint8Array;
   /** Reports whether the node `nodeId` created `proof` for `bytes`. If so, stores the node's key. Never throws. */
   verify(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
-  /** Like `verify`, but does not store the node's key, because the peer may not be a member. */
+  /**
+   * Reports whether the node `nodeId` created `proof` for `bytes`. Unlike `verify`, this does not store the
+   * node's key, because the node may not be a member.
+   */
   check(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
 }
 

@@ -210,8 +210,9 @@ export class ClusterRoutes {
 }
 
 /**
- * Returns temporary outages for routes to local workloads that have just stopped serving, but are still in
- * the cluster's route plan. The outages keep the proxy's ports open until the plan is updated.
+ * Returns "temporarily unavailable" entries for the local workloads that have just stopped serving, but that
+ * the cluster's planned routes still lead to. These entries keep the proxy's ports open until the planned
+ * routes are updated.
  */
 function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[]): Outage[] {
   const routed = new Set(routes.map(key));

@@ -36,8 +36,8 @@ export function updatedImages(
 }
 
 /**
- * Returns the records of image updates with `present` set to each service's current image. That image can
- * have changed through a failed update or a rollback.
+ * Returns the entries for the images that `hypercore update` has changed, with `present` set to the image
+ * that each service has now. A failed update or a rollback can have changed that image since.
  */
 export function withPresentImages(
   known: readonly UpdatedImage[],

@@ -21,7 +21,10 @@ const MIB = 2 ** 20;
  */
 export type MirrorSettings = Pick<Mirroring, "wanted" | "snapshots" | "requested" | "sizeBytes">;
 
-/** The setting `min_copies` of a volume. */
+/**
+ * The minimum number of copies of a volume (`min_copies`): the value in force, and the value that a workload
+ * last requested.
+ */
 export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;
 
 /** One of a group of volumes that fail over together. */

@@ -146,7 +146,7 @@ function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): string | 
     const home = path && JSON.parse(io.readTextFile(path)).home;
     return typeof home === "string" ? home : undefined;
   } catch {
-    return undefined; // the state file is missing or damaged
+    return undefined; // The file that remembers the project's home directory is missing or damaged.
   }
 }
 

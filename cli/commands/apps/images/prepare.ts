@@ -29,7 +29,10 @@ export interface Preparation extends DeployFields {
    * need not find them yet. See `DeployRequest.pending_paths`.
    */
   pendingPaths?: string[];
-  /** See `DeployRequest.pending_grants`. */
+  /**
+   * Permissions, such as "host-network", that the command will grant to the application before it deploys.
+   * The validation assumes that they exist. See `DeployRequest.pending_grants`.
+   */
   pendingGrants?: string[];
   notes: NotePrinter;
   io: Io;

@@ -140,7 +140,7 @@ function hasDirectory({ container: { Id, State }, target }: HeldMount, path: str
     const present = statOf(path);
     return mounted.isDirectory ? mounted.dev === present?.dev && mounted.ino === present.ino : undefined;
   } catch {
-    return undefined; // The container is not running, or this user is not root.
+    return undefined; // The container's files in /proc cannot be read, because it is not running or this user is not root.
   }
 }
 

@@ -153,8 +153,8 @@ export class AbsentNodes {
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
     for (const [id, { state }] of before?.instances ?? []) {
-      // Keep listing the workload on this node if its spawn request is still in the cluster records, or if
-      // the entry has already been replaced by one that the node itself published.
+      // Remove the workload from the unreachable node's instances, with two exceptions: its spawn request is
+      // still in the cluster records, or the node itself has since published a state for it.
       if (stored?.instances.has(id) || instances.instanceOf(id, nodeId)?.state !== state) continue;
       instances.set(id, nodeId, undefined);
       touched.add(id);
