@@ -76,12 +76,18 @@ export class StateFetcher {
     driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
   }
 
+  /** Fetches the states that a node knows of all nodes, including unreachable ones. Throws if the call fails. */
+  async relayFrom(nodeId: string): Promise<void> {
+    const { core, driver, network, signal } = this.#options;
+    const updates = network.peer(nodeId).fetchStates({}, { signal, timeoutMs: FETCH_ALL_MS });
+    for await (const update of updates) driver.input((nowMs) => core.learned(nowMs, update, nodeId));
+  }
+
   /** Performs the effect `fetch-all`: fetches the states of all nodes from a single node. */
   async fetchAll({ nodeId }: ClusterEffect & { kind: "fetch-all" }): Promise<void> {
-    const { core, driver, network, signal } = this.#options;
+    const { core, driver } = this.#options;
     try {
-      const updates = network.peer(nodeId).fetchStates({}, { signal, timeoutMs: FETCH_ALL_MS });
-      for await (const update of updates) driver.input((nowMs) => core.learned(nowMs, update, nodeId));
+      await this.relayFrom(nodeId);
       driver.input((nowMs) => core.learnedAll(nowMs, nodeId));
     } catch (error) {
       driver.input((nowMs) => core.learnedAll(nowMs, nodeId, asError(error)));

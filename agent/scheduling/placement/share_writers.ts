@@ -35,7 +35,7 @@ export interface ClusterShareWritersOptions {
   config: Pick<ClusterConfig, "quorum">;
   core: Pick<ClusterCore, "nodes" | "reads" | "unreachable" | "hasMajority">;
   enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
-  states: Pick<StateFetcher, "refresh">;
+  states: Pick<StateFetcher, "refresh" | "relayFrom">;
   network: Pick<PeerNetwork, "peer">;
 }
 
@@ -117,8 +117,14 @@ export class ClusterShareWriters implements ShareWriters {
   /** Lets a member fetch this node's state, and then fetches the member's state. Returns whether both succeeded. */
   async #exchangeStates(memberId: string, signal: AbortSignal): Promise<boolean> {
     const { nodeId, network, states } = this.#options;
-    return await network.peer(memberId).syncRoutes({ nodeId }, { signal, timeoutMs: ANSWER_MS })
-      .then(() => states.refresh(memberId), () => false);
+    try {
+      await network.peer(memberId).syncRoutes({ nodeId }, { signal, timeoutMs: ANSWER_MS });
+      // The member may know a later state of an unreachable node, if this node was cut off in the meantime.
+      if (memberReports(this.#options).some(({ isLive }) => !isLive)) await states.relayFrom(memberId);
+      return await states.refresh(memberId);
+    } catch {
+      return false;
+    }
   }
 }
 

@@ -135,6 +135,37 @@ Deno.test("a writer that has started just before its node is cut off waits for n
   await media.cli("up -d --yes", 0);
 });
 
+Deno.test("a node that was away when a writer started learns of it from the other members", async () => {
+  await using media = new Media();
+  await media.start();
+  const [, owner, away] = media.cluster.nodes;
+  const isLive = ({ running }: TestNode, { identity }: TestNode) =>
+    running.cluster.core.unreachable([identity.nodeId]).length === 0;
+  await media.cli("node cordon n1", 0);
+  const reconnect = media.cluster.cutOff(away);
+  await until(
+    "the partition is noticed",
+    () => !isLive(media.via, away) && !isLive(away, owner),
+    FAILOVER_MS,
+  );
+  media.define();
+  await media.cli("up -d --yes", 0);
+  const { id, sourceRequest } = owner.running.cluster.core.replicas("media")[0].workload;
+
+  // Gossip replays only recent events to a returning node.
+  away.running.cluster.core.userEvent = () => [];
+  const reconnected = reconnect();
+  media.cluster.cutOff(owner);
+  await reconnected;
+  await until("the node is back", () => isLive(media.via, away) && isLive(away, media.via), FAILOVER_MS);
+  await untilRecordsAgree([media.via, away]);
+  await assert.rejects(
+    away.running.placement.local.start({ ...sourceRequest!, health: undefined }, { id }),
+    /may still be writing to its share on the unreachable node "n2"/,
+  );
+  assert.equal(media.mostWriters, 1);
+});
+
 Deno.test("a writer does not restart while the target of its failed move may run it", async () => {
   await using media = new Media();
   await media.start();
