@@ -120,7 +120,7 @@ Deno.test("services use shares of a real NFS server and of Samba", async (t) => 
     await assert.rejects(machine.run("hypercore cp files/app:/four/new /root/new"), /does not respond/);
     await machine.run("systemctl restart hypercore");
     await up(machine, "plain", PLAIN);
-    assert.match(await machine.run("hypercore check || true"), /^(OK|WARNING|CRITICAL)/);
+    assert.match(await machine.run("hypercore check 2>&1 || true"), /^(OK|WARNING|CRITICAL)/);
     await machine.run("hypercore restart --grace 0 files/app >/dev/null 2>&1 </dev/null &");
     await machine.until("the mount has timed out", async () => {
       const state = await machine.run("hypercore ps --all --json; journalctl -u hypercore");
