@@ -100,7 +100,7 @@ export class Http2Link {
    */
   async request(...[method, path, headers, options]: Http2Call): Promise<http2.ClientHttp2Stream> {
     const { pingIntervalMs = Infinity } = this.#options;
-    // The connection is in use during the ping, so it must not time out as idle.
+    // Stop the idle timer, so that the connection is not closed while the ping before this call is pending.
     clearTimeout(this.#idleTimer);
     let stream: http2.ClientHttp2Stream;
     try {

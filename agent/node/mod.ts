@@ -159,8 +159,8 @@ export async function startNode(
   networks.claimSubnet = later.claimSubnet;
   const makeSpace = () => ballast.makeSpace("routine");
 
-  // 1. Open the local subsystems. Workloads run before the node joins the cluster, except those in private
-  //    networks, which start in step 5.
+  // 1. Open the subsystems that work without the cluster. Workloads can then run before the node has joined,
+  //    except for those in private networks, which start in the last step of the startup.
   const localTrust = await openLocalTrust(node, { ...machine, later });
   const disk = await openLocalStorage(node, { ...machine, later });
   const ports = openHostPorts(node, { proxy, networks, later });

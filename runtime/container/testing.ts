@@ -391,7 +391,8 @@ function runtimeSpec(
     ],
     linux: {
       cgroupsPath: options.cgroupsPath,
-      // A container needs a seccomp filter to mount a host directory for writing.
+      // Give a container with bind mounts a seccomp filter. The engine lets a container write to a host
+      // directory only if it has such a filter.
       ...container.mounts?.some(({ type }) => type === "bind") && {
         seccomp: defaultSeccomp({
           architecture: Deno.build.arch,

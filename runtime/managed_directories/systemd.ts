@@ -58,8 +58,9 @@ export async function blockAtBoot(dataDir: string, again: string): Promise<strin
 }
 
 /**
- * At shutdown, kills the jobs that have outlived cron, atd and sshd, if this node has managed directories.
- * systemd would kill them too, but only after it has unmounted the managed directories.
+ * At shutdown, kills the processes that cron, atd and sshd have left running, if this node has managed
+ * directories. systemd would kill them only after unmounting those directories, so they would briefly see the
+ * directories as empty.
  */
 export async function endLeftJobs(dataDir: string): Promise<void> {
   if ((await new ManagedDirectoryStore(dataDir).list()).length === 0) return;

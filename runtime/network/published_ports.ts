@@ -355,8 +355,8 @@ export class PortForwarding {
    */
   async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
     const { run, interfaces } = this.options;
-    // Consider only former targets on other nodes. When a container on this node is removed, its conntrack
-    // entries are deleted anyway.
+    // Skip the former target containers on this node. Their conntrack entries are deleted anyway when such a
+    // container is removed.
     const remote = former.difference(interfaces());
     if (remote.size === 0) return;
     const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");

@@ -156,7 +156,8 @@ export class VirtualMachines {
     if (vm.virtiofsd === undefined) {
       makeDirectory(this.#diskRoot, { mode: 0o700 });
       makeDirectory(dirname(this.diskPath(id)), { mode: 0o711, owner });
-      // Update the disk's owner, because the container gets different host ids when its network is replaced.
+      // Update the owner of the virtual machine's disk file. The container's host user ids change when its
+      // network, and with it its user namespace, is replaced.
       if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }

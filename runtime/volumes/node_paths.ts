@@ -168,7 +168,8 @@ export function honorsSetuid({ source: path, isReadOnly }: Source, allowed: read
  * owned by the host ids of its user namespace.
  */
 export function needsOwners({ source, isReadOnly }: Source): boolean {
-  // /run and /dev/shm are exempt, because a tmpfs cannot be ID-mapped before Linux 6.3.
+  // Paths in /run and /dev/shm are not ID-mapped, because they are on a tmpfs, which supports that only since
+  // Linux 6.3.
   return !isReadOnly && !isSystemPath(source) && !["/run", "/dev/shm"].some((each) => isWithin(source, each));
 }
 

@@ -104,8 +104,9 @@ export function oldSourceOf(
   if (present === undefined || present.type === "autofs") return undefined;
   const shows = (own: HostMount, mount: HostMount) =>
     own.device === mount.device && own.root === rootOf(source, mount);
-  // The source is unchanged if any of the container's mounts shows it. Do not require the original mount
-  // point, because a container can rename that mount point's parent directories.
+  // The mount's source has not been replaced if any mount in the container shows the directory that is now at
+  // the source path. Search all mounts, because a container can move a mount point by renaming its parent
+  // directories.
   if (task.some((own) => shows(own, present))) return undefined;
   const own = task.find(({ path }) => path === mountPoint);
   // The mount may be missing because the process has called chroot, and then does not list mounts outside of

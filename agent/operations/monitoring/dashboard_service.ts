@@ -52,8 +52,8 @@ export function dashboardService(
     },
     async readHistory({ ids }, context) {
       const scope = scopeOf(context);
-      // Filter the ids instead of rejecting the call. A page requests all its histories at once, including
-      // those of nodes and of workloads that have just stopped.
+      // Drop the ids outside the token's scope instead of rejecting the call. The dashboard requests all load
+      // histories of a page at once, including some that the token may not see, such as those of nodes.
       const visible = ids.filter((id) => scope === undefined || scope.includes(id));
       return { series: await metrics.readHistory(visible, context.signal) };
     },

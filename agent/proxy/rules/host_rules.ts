@@ -80,8 +80,9 @@ export class HostRules<Target> {
   }
 
   /**
-   * Reports whether a lenient application could interpret `path` as a path that the rule excludes and that no
-   * other rule serves publicly.
+   * Reports whether a request path could bypass one of the rule's exclusions. That is so if a web application
+   * that normalizes paths leniently could read it as an excluded path, and no other rule makes that path
+   * public anyway.
    */
   #mayBeWithheld({ excluded }: PathRule, path: string): boolean {
     if (excluded === undefined) return false;

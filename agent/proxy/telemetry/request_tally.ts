@@ -42,7 +42,8 @@ export class RequestTally {
     if (this.status === 0 || this.#isCounted) return;
     this.#isCounted = true;
     const { context: { counters, accessLog, now }, client: { hop, hostPort }, status, request } = this;
-    // If another node forwarded the request, that node logs it and counts it for the workload.
+    // If another node has forwarded the request, do not count it for the workload here, and do not log it.
+    // The forwarding node does both.
     counters.observe(status, now() - this.#startedMs, hop === undefined ? workload : undefined);
     if (request === undefined || hop !== undefined) return;
     accessLog?.add(request, { hostPort, status, bytes: this.#bytes });

@@ -180,8 +180,8 @@ export class AppStore
   }
 
   /**
-   * Returns the addresses, as `KIND/VALUE`, of an earlier revision that is still serving during a rollout or
-   * after a failed one.
+   * Returns the names, domains, ports and other addresses that an application's earlier revision still uses,
+   * each as `KIND/VALUE`. An earlier revision keeps serving during a rollout, and after a failed one.
    */
   #stillServed(name: string, { revision: desired }: AppRecord): string[] {
     const serving = this.rollout(name)?.value.serving ?? desired;

@@ -163,8 +163,9 @@ export class VolumeReceiver implements IncomingVolumes {
     for (const { imageRef, imageDigest } of [...mountedImages(request), ...options.companions ?? []]) {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
-    // Make sure that the volumes' backups are also stored on another node. Continue even if no node has space
-    // for them, because this move may be what frees a full disk.
+    // Make sure that the volumes' backups are stored on a node other than this one, which is about to have
+    // the volumes themselves. Continue even if no node has space for the backups, because this move may be
+    // what frees a full disk.
     for (const volume of options.volumes) await this.#options.custody.share(volume.id, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {

@@ -218,8 +218,9 @@ export class VolumeMount {
       if (found === "unmounted") {
         await directory.dropMountPoint();
         const continued = await this.#continuedMount();
-        // Confirm with a majority that this node's copy is still the volume's primary, by proposing an empty
-        // change to the volume's replicated state.
+        // Before mounting, confirm with a majority of the voters that this node is still the volume's
+        // primary, by proposing an empty change to the volume's replicated state. If the volume no longer has
+        // a disk image, remove the local copy.
         if (!hasImage(isPromoted || continued ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);

@@ -46,8 +46,8 @@ export class VolumeExports {
       if (needsSnapshot) await this.#requireSnapshots(volume);
       const totalBytes = await volumeSize(volume.path, signal);
       using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
-      // Read an unused volume directly. That needs no disk space for a snapshot, so the volume can be
-      // exported even from a full disk.
+      // If no snapshot is needed because the volume is unused, read its files directly. That takes no extra
+      // disk space, so the volume can be exported even from a full disk.
       const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
       yield* counted(archive, operation.report);
     } catch (cause) {

@@ -45,9 +45,9 @@ export async function holdWorkload(
   const members = [...groupMembers, workload];
   for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
-    // Reject the move if the workload is still waiting to restart after an earlier, abandoned move. That
-    // restart would get the same generation number as the new instance on the other node. Allow it for
-    // mirrored volumes, because the restart may never happen if this node's disk has failed.
+    // Reject the move if the workload has yet to restart after an earlier, abandoned move. Its restarted
+    // instance could get the same generation number as the new instance on the other node. Make an exception
+    // for mirrored volumes, which must be able to leave even if a failed disk prevents the restart.
     if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) {
       throw refusal(id, "it is starting again after another move");
     }

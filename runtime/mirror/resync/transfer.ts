@@ -19,9 +19,9 @@ const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
  */
 const [SLICE_WINDOWS, PROBE_WINDOWS] = [12, 3];
 /**
- * Constants for adapting the number of blocks in flight (the window) to the link. If the measured rate calls
- * for a window that is `FAR_TOO_SMALL` times the current one, the window itself has limited that rate. The
- * link is then assumed to be `PROBING_GAIN` times as fast as measured.
+ * Constants for adapting the number of blocks that a resync has in flight (the window) to the link's speed.
+ * If the measured rate needs a window at least `FAR_TOO_SMALL` times the current one, the window was the
+ * bottleneck, not the link. The link is then assumed to be `PROBING_GAIN` times as fast as measured.
  */
 const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
 /** Largest factor by which the number of blocks in flight grows from one step of a resync to the next. */

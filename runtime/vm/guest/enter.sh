@@ -10,7 +10,8 @@ follow_terminal() {
   sleep 999999999 &
   until wait; do :; done
 }
-# The background job exits with the session, through SIGHUP.
+# Follow changes of the terminal in a background job. It needs no cleanup, because it gets SIGHUP when the
+# ssh session ends.
 if [ -t 0 ]; then follow_terminal >/dev/null 2>&1 & fi
 
 if [ "$1" = main ]; then

@@ -92,8 +92,9 @@ function hasCrashed(state: WorkloadState): boolean {
 }
 
 /**
- * Returns whether a replica's health check is failing. Ignores a check that has never passed since the
- * deploy, because it does not block requests, and `hypercore apps` reports it anyway.
+ * Returns whether a replica's health check is failing. Returns false if the check is still optional, because
+ * it has never passed since the deployment. Such a check does not block requests, and `hypercore apps`
+ * reports it anyway.
  */
 function isUnhealthy(state: WorkloadState): boolean {
   const { status, health, exitReason, sourceRequest } = state;

@@ -180,7 +180,8 @@ function isRefuted(
   node: NodeInfo,
   nodes: readonly NodeInfo[],
 ): boolean {
-  // The network probes use IPv4. So even if they pass, the firewall may still block IPv6.
+  // A successful network probe cannot show that the firewall lets IPv6 through, because the probes use only
+  // IPv4.
   if (family === "ip6") return false;
   const senders = isServer ? nodes.filter((each) => each !== node) : [node];
   return senders.some(({ packets }) =>

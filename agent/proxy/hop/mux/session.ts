@@ -72,8 +72,9 @@ export class MuxSession implements StreamCarrier, Watched {
   /** Stream that receives the data of the current frame. */
   #receiver?: MuxStream;
   /**
-   * Whether the session has ever received stream data. If a stream that is opened later fails, the connection
-   * may have been lost while it was idle, so a retry on a new connection may succeed.
+   * Whether the session has ever received stream data, so that the connection is known to have worked. If a
+   * later stream fails, the connection may just have been lost while idle, and a retry on a new connection
+   * may succeed.
    */
   #isKept = false;
   #heardMs: number;

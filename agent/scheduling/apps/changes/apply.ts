@@ -155,7 +155,8 @@ export class ChangeApplier {
     else await store.putDirectories(name, stored);
     await homes.assign(name, home);
     const byMinority = !core.hasMajority;
-    // Wakes the controller, which starts the replicas.
+    // Store the application's record with the new revision. This wakes the application's controller, which
+    // starts the replicas.
     await store.putRecord(name, {
       revision: key,
       isRemoving: false,

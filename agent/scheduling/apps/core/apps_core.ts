@@ -171,7 +171,8 @@ export class AppsCore {
   #evaluate(application: string, nowMs: number): AppEffect[] {
     const view = this.#view;
     this.#dueMs.delete(application);
-    // An application with an unreadable record is not orphaned: `record()` returns undefined for it, but `names()` lists it.
+    // Detect replicas whose application has no record. Check `names()` as well, because `record()` also
+    // returns undefined for a record that exists but cannot be read.
     const isOrphaned = view.record(application) === undefined && !view.names().includes(application) &&
       view.replicas(application).length > 0;
     if (isOrphaned) this.#unrecorded.add(application);

@@ -265,8 +265,8 @@ function keptRelease(
     outdated[oldId] = old.outdated[oldId] ?? old.service!;
     return oldId;
   });
-  // Drop the extra replicas that the failed update has added to the service, unless they are running and are
-  // kept.
+  // If the failed update has scaled the service up, drop the added replicas again, except for those that keep
+  // running.
   const count = Math.max(old.replicaIds.length, replicaIds.findLastIndex(isKept) + 1);
   if (!isGlobal && replicaIds.splice(count).length > 0) service.replicas = count;
   return { ...release, service, replicaIds, outdated, hostnames: { ...old.hostnames, ...release.hostnames } };

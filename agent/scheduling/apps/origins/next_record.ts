@@ -72,9 +72,9 @@ export function nextRecord(proposal: Proposal, present: readonly Service[]): App
 }
 
 /**
- * Returns where each volume's initial data came from, as it will be recorded after a deployment, rollback or
- * job. Marks the volumes into which that change has copied data as complete. Also records the current project
- * path of each volume that stands in for one, even if the volume started empty.
+ * Returns the record of where each volume's initial data came from, as it will be after a deployment,
+ * rollback or job. Volumes that this change has filled are marked as complete. A volume that replaces a
+ * project path gets that path recorded, even if the volume started empty.
  */
 function nextOrigins({ application, services, sources, folders }: Proposal): VolumeOrigin[] {
   const mounts = placedMounts(services);

@@ -50,9 +50,9 @@ export class HomeGroups {
   }
 
   /**
-   * Returns the groups of replicas and volumes that fail back together and include a managed directory.
-   * Volumes that no service uses any more stay in their last group, because the next `up` needs them on the
-   * same node.
+   * Returns the groups of replicas and volumes that fail back to the home node together, for those groups
+   * that include a managed directory's volume. A volume that no service uses any more stays in its last
+   * group, because the next `up` needs the group's volumes on one node.
    */
   #managed(home: Home): HomeGroup[] {
     const groups: HomeGroup[] = [];

@@ -203,8 +203,9 @@ export function abandon(current: Register): Register | undefined {
  */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
-    // Also accept a later epoch of the volume if the primary is still the same node. A mount or repair starts
-    // a new epoch too, but leaves no other node's lease to wait for. Only a takeover does.
+    // Apply the update even if the volume's epoch has increased since the wait began, provided that no other
+    // node has been its primary. A mount or repair also increases the epoch, but only a takeover leaves
+    // another node's lease to wait for.
     const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&

@@ -230,8 +230,9 @@ async function sentCopy(
 }
 
 /**
- * Plans the volume for a writable file. A small file is sent with each revision, and the node keeps updating
- * it until a service has written to it. A large file is seeded once, like a directory.
+ * Plans the volume that replaces the bind mount of a single writable file. A small file is sent with each
+ * revision, and overwrites the file in the volume until a service has written to it. A large file is copied
+ * into the volume only once.
  */
 async function seededFile(
   { target, ...seeded }: SeededPath & { target: string },

@@ -150,7 +150,8 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   try {
     for (const writing of projects) await prepare(writing);
     await requireSpace(projects.flatMap(({ copies }) => copies), run);
-    // A volume that is in use on another node can be copied only after the workloads that use it are removed.
+    // Find the volumes that are in use on other nodes. They are copied later, after the workloads that use
+    // them have been removed.
     const usedBefore = usedVolumes(plans.map(({ inventory }) => inventory));
     for (const writing of projects) {
       await beginCopies(writing.copies, writing);

@@ -397,8 +397,8 @@ export class Failover implements RescheduleView {
     if (!rank.isSteady(nowMs)) return false;
     const hasQuorum = isMajority(count);
     if (!hasQuorum) this.#context.callRoll(deadMs);
-    // Call `agree` even without a quorum, because the call starts asking other nodes to confirm the failure.
-    // They can then respond while this node is still collecting heartbeats for the quorum.
+    // Call `agree` even if this node has no quorum yet, because that call starts asking other nodes to
+    // confirm the failure. Their answers can then arrive while this node is still checking for a quorum.
     return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
   }
 

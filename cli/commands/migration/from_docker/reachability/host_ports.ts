@@ -86,7 +86,10 @@ export interface HostLosses {
    * their ports with `node allow`.
    */
   disallowed: Connection[];
-  /** The firewall chains that would drop connections in use, even after `node allow`. */
+  /**
+   * The firewall chains that would drop the services' connections to this machine, even after the user opens
+   * the ports with `node allow`.
+   */
   blocks: Block[];
   /** TCP ports that will become unreachable, but that no service appears to use. */
   unused: HostPort[];
