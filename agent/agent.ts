@@ -385,7 +385,8 @@ function proxySettings(config: AgentConfig) {
     // The agent chooses the number of workers, because the proxy cannot read the limits of its cgroup.
     workers: config.proxyWorkers || defaultProxyWorkers(),
     accessLog: config.accessLog && { hasQueries: config.accessLog.hasQueries },
-    // Pass this process's limit of open files, which Deno has raised from the soft limit to the hard limit.
+    // Tell the proxy how many files it may open, using this process's limit. Deno has already raised that
+    // from the soft limit to the hard limit.
     openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
   };
 }

@@ -56,8 +56,8 @@ export class NodeAddresses implements AsyncDisposable {
   /** The automatically chosen address of this node. Absent if a flag sets the address. */
   readonly #own: OwnAddress | undefined;
   /**
-   * The addresses that flags set. `isPresent` is undefined as long as the machine has never had the address,
-   * for example behind NAT.
+   * The node's IP addresses that are set by command-line flags. `isPresent` says whether the machine
+   * currently has the address. It is undefined if the machine has never had it, for example behind NAT.
    */
   readonly #fixed: { flag: string; host: string; isPresent?: boolean }[];
   readonly #listeners = new Set<() => void>();

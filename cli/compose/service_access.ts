@@ -51,8 +51,8 @@ function* usesOf(template: VmSpawnRequest): Generator<[kind: ExternalAccess["kin
     : `sha256:${createHash("sha256").update(template.seccomp).digest("hex").slice(0, 32)}`;
   const kernel = template.runtime?.options.kernel;
   if (kernel !== undefined) yield ["privilege", `kernel ${JSON.stringify(kernel)}`];
-  // Check one value at a time, because `weakerContainment` reports only the first offending option of a
-  // request.
+  // Report every setting of the service that weakens its isolation. `weakerContainment` returns only the
+  // first such setting, so call it separately for each value.
   for (const [field, value] of Object.entries({ ...template, seccomp })) {
     for (const part of Array.isArray(value) ? value.map((item) => [item]) : [value]) {
       const option = weakerContainment({ [field]: part });

@@ -60,7 +60,8 @@ export class ContainerFiles implements FileAccess {
     using root = await this.#enter(id, path);
     try {
       const { isDirectory, isFile } = await root.stat(path);
-      // Reject special files, because the copy would replace a device such as /dev/null.
+      // Reject a special file as the destination of a copy, because the copy would replace a device such as
+      // /dev/null with a regular file.
       if (!isDirectory && !isFile) throw new RuntimeError("precondition", "it is not a regular file");
       return isDirectory ? "directory" : "file";
     } catch (error) {

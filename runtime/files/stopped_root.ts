@@ -17,8 +17,8 @@ const MOUNT_TIMEOUT_MS = 60_000;
 interface Parts {
   snapshot: readonly SnapshotMount[];
   /**
-   * Volumes and host directories, with outer mounts first. Containers can modify the components of `subpath`,
-   * but not of `base`.
+   * The container's volumes and bind mounts, each listed before any that is mounted inside it. The source is
+   * `subpath` below `base`. `subpath` is not trusted, because containers can replace its components.
    */
   mounts: readonly { base: string; subpath: string; destination: string }[];
 }

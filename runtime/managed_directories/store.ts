@@ -57,8 +57,8 @@ export interface ManagedDirectory extends VolumeAtPath {
    */
   isMountPoint?: boolean;
   /**
-   * Whether the conversion has made the file system that the managed directory hides read-only. Applies only
-   * with `isMountPoint`.
+   * Whether the file system that was mounted at this path, and is now hidden below the managed directory, was
+   * made read-only by the conversion. Applies only with `isMountPoint`.
    */
   isFrozen?: boolean;
   /**

@@ -204,9 +204,9 @@ export class ClusterCheck {
   }
 
   /**
-   * Checks the cluster's health without probing the nodes, and predicts how each node's failure would affect
-   * the applications and workloads. Omits the predictions that would be unreliable without probes. {@linkcode
-   * look} does the same without predictions.
+   * Checks the cluster's health without running network probes, and predicts how each node's failure would
+   * affect the applications and workloads. Omits the predictions that would be unreliable without probes.
+   * Unlike {@linkcode look}, this calls other nodes.
    */
   async risks(signal: AbortSignal): Promise<CheckResult> {
     const { snapshots, config } = this.#options;

@@ -30,7 +30,8 @@ export function openMonitoring(options: MonitoringOptions): Feature {
   const { membership, core, events, afterLeave } = options.cluster;
   const local = afterLeave.use(new LocalMetrics({ nodeId, manager, engine, proxy, core, log }));
   const metrics = new ClusterMetrics({ core, network, membership, metrics: local });
-  // The service itself limits these calls to the token's scope.
+  // Tokens with any scope may call these methods, because the dashboard service itself filters its responses
+  // by the token's scope.
   const rule: AccessRule = { role: "read", scope: "any" };
   return {
     clientApis: [clientApi(DashboardService, {

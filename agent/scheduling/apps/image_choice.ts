@@ -139,8 +139,8 @@ export class ImageChoice {
   }
 
   /**
-   * Returns the images of `releases`. If that list is empty, returns the images that the application had when
-   * it was removed.
+   * Returns the images that the services in `releases` run. If `releases` is empty, as for a removed
+   * application, returns the images that the application had at its removal.
    */
   serviceImages(application: string, releases: readonly ServiceRelease[]): RunImage[] {
     return releases.length > 0 ? runImages(releases) : this.#options.versions.lastRun(application);

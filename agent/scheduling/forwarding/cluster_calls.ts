@@ -129,8 +129,8 @@ export class ClusterCalls {
     // Use a shorter timeout if the caller is an application's controller, which has other replicas to manage
     // meanwhile.
     const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
-    // Use no timeout in two cases: deleting volumes with millions of files takes minutes, and a suspended
-    // microVM must wait in a queue to resume.
+    // Wait for the node without a timeout if the stop may take long. Deleting volumes with millions of files
+    // takes minutes. A suspended microVM must resume before it can stop, and may have to queue for that.
     const timeoutMs = removeVolumes || maySuspend ? NO_TIMEOUT : removalMs + MAX_DRAIN_MS + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };

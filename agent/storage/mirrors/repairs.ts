@@ -77,8 +77,8 @@ interface Plan {
 interface MovePeer {
   nodeId: string;
   /**
-   * The node's role in the move. A `destination` becomes the `successor` once the workloads have been stopped
-   * for the move.
+   * The node's role in the move of the volume: the volume leaves the `source` and goes to the `destination`.
+   * The destination is called `successor` once the volume's workloads have been stopped for the move.
    */
   role: "source" | "destination" | "successor";
   untilMs: number;

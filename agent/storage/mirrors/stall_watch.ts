@@ -65,7 +65,8 @@ export class StallWatch implements Disposable {
   async #measure(): Promise<number> {
     const mount = this.#mount;
     const nowMs = performance.now();
-    // After an agent restart, workloads can be running on a mount that this agent has not opened yet.
+    // Detect a volume that the previous agent process mounted. Workloads may be using it although this agent
+    // has not opened it yet.
     const isInherited = this.#wellMs === undefined && hasImage(mount.value);
     const isUsed = (mount.isOpen || isInherited) && this.#running().length > 0;
     const unansweredMs = isUsed ? await mount.copy.primary.unansweredMs() : 0;

@@ -413,8 +413,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       // Mount the volume, because mounting is the only operation that checks that no mirror has newer data.
       await mirrors?.open(name);
     } catch (error) {
-      // `not-found` can mean that an interrupted earlier call has already set the disk image aside under the
-      // name `renamed`. In that case, only the removal of the now empty volume is left to do.
+      // The volume cannot be mounted. With `not-found`, an interrupted earlier call may already have moved
+      // its disk image to the new volume `renamed`. Then only the old, empty volume remains to be removed.
       if (renamed === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") {
         throw error;
       }

@@ -9,7 +9,8 @@ await_start() {
     # Sleep with the builtin `read`. usleep would start a new process each time, and take CPU time from the
     # process that is starting.
     read -r -t 0.05
-    # The supervisor sends nothing at this point, so readable input means that it has disconnected.
+    # Keep waiting unless the supervisor on the host has disconnected. It sends nothing at this point, so
+    # readable input can only be the end of the stream.
     read -r -t 0 || continue
     [ -e "$1/log" ] || break
     usleep 30000

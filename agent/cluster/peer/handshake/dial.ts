@@ -13,7 +13,7 @@ export const PROTOCOL = {
   calls: "h2",
   /** Requests of nodes that want to join the cluster. */
   enrolment: "hypercore-join/1",
-  /** Streams for the bulk data of calls. */
+  /** Separate connections that carry the bulk data of a gRPC call, such as the content of a volume. */
   bytes: "hypercore-bytes/1",
 } as const;
 

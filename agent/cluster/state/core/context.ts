@@ -46,8 +46,9 @@ export interface ClusterCoreOptions {
   /** Whether other members may have rescheduled this node's workloads while its agent was down. */
   isJoining?: boolean;
   /**
-   * Ids of members to presume stopped rather than failed: the value of `ClusterCore.leftBehind` when the
-   * previous agent stopped. Empty if that agent did not stop gracefully.
+   * Ids of the members that were still running when this node's previous agent stopped
+   * (`ClusterCore.leftBehind`). If they do not respond now, they are presumed to have been stopped too,
+   * rather than to have failed. Empty if that agent did not stop gracefully.
    */
   awaited?: readonly string[];
   /** Returns whether all other members were revoked, so that this node need not wait for any of them. */

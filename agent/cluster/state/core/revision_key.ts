@@ -12,8 +12,9 @@ export function numberOf(key: string): number {
 }
 
 /**
- * Returns the key of a partial revision: the part of a revision that remains after its rollout has failed.
- * The key has the same number as the full revision, and `digest` distinguishes different parts of it.
+ * Returns the key of a partial revision, which has only those updated services that keep running after a
+ * rollout has failed. The key has the same number as the full revision. `digest` distinguishes different
+ * partial revisions with that number.
  */
 export function partialKey(revision: string, digest: string): string {
   return revisionKey(numberOf(revision), `part${digest}`);

@@ -60,7 +60,7 @@ export interface Blocker {
    */
   reasonNow?: string;
   remedy: string;
-  /** Ids of the nodes whose failure would keep the workload from failing over for this reason. */
+  /** Ids of the nodes that are the cause of this blocker: if they fail, the workload cannot fail over. */
   blamed?: readonly string[];
 }
 

@@ -114,8 +114,8 @@ export type AppStep =
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }
   /**
-   * Adapts the global services to the current set of nodes. `ids` lists the replicas to drop, because their
-   * nodes are cordoned or unreachable.
+   * Updates the global services, which have one replica per node, after the set of nodes has changed. `ids`
+   * lists the replicas to remove because their nodes are cordoned or unreachable.
    */
   | { kind: "follow"; ids: readonly string[] }
   /** Deletes all records of an application after its replicas have stopped. */

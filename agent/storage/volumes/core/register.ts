@@ -205,8 +205,9 @@ export interface Mirroring {
 /** The nodes that were the primary of a volume and could not start one of its workloads. */
 export interface FailedStart {
   /**
-   * Identifies what failed to start: the key of the application's serving revision, or the id of a standalone
-   * workload. If this changes, all nodes may try again.
+   * The version of the workload that failed to start: the key of the application's serving revision, or the
+   * id of a standalone workload. When this changes, the failure is forgotten, and the nodes in `nodeIds` may
+   * try again.
    */
   revision: string;
   nodeIds: string[];

@@ -76,8 +76,9 @@ function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
 async function store({ project, granted }: Consent, io: Io): Promise<void> {
   if (granted === undefined) return;
   const path = statePath(project, { kind: "consent", io });
-  // The user's consent cannot be stored without HOME. If it covers only mounts, say nothing: the cluster
-  // remembers the mounts of a successful deployment, so the user is not asked again.
+  // Without HOME, the user's consent cannot be stored, which normally prints a note. Skip the note if the
+  // consent is only for mounts: the cluster remembers those after a successful deployment, so the user is not
+  // asked again.
   if (path === undefined && granted.allowed.length === 0) return;
   try {
     if (path === undefined) throw new Error("HOME is not set");
