@@ -45,7 +45,10 @@ export function isPartOf(name: string, whole: string): boolean {
   return name !== "" && [name, name.split("/")[0], name.replace(/(\/.*)\.\d+$/, "$1")].includes(whole);
 }
 
-/** Returns the application of a replica or of a job of `run SERVICE`; undefined for other workloads. No client can set these fields. */
+/**
+ * Returns the application of a replica or of a job of `run SERVICE`; undefined for other workloads. The
+ * result can be trusted, because clients cannot set the fields `replica` and `job.application`.
+ */
 export function owningApplication(
   { replica, job }: { replica?: { application: string }; job?: { application?: string } },
 ): string | undefined {

@@ -79,7 +79,10 @@ export class CoordinateClient {
     return this.#encoded.bytes;
   }
 
-  /** Like {@linkcode update}, but reads the coordinate from the payload of an ack. Throws `DecodeError`. */
+  /**
+   * Updates this node's network coordinate from a ping's round-trip time, and from the other node's
+   * coordinate in the payload of its ack. Throws `DecodeError`. See {@linkcode update}.
+   */
   learn(name: string, rttMs: number, payload: Uint8Array): void {
     this.update(name, decodePingPayload(this.#reader.reset(payload)), rttMs / 1000);
   }

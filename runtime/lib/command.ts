@@ -139,7 +139,8 @@ async function awaitUnlessIdle(
   { program, idleMs }: { program: string; idleMs: number },
 ): Promise<Deno.CommandStatus> {
   const counter = async () => {
-    // If the kernel has no I/O accounting, this counter stays at zero, and `idleMs` acts as a plain timeout.
+    // Measure progress by the bytes that the child process has read and written. If the kernel has no I/O
+    // accounting, the count stays at zero, and `idleMs` acts as a plain timeout.
     const { read, written } = await transferredBytes(child);
     return Math.floor((read + written) / PROGRESS_BYTES);
   };

@@ -488,7 +488,8 @@ export class FileSystem {
   async #detach(signal?: AbortSignal): Promise<void> {
     for (let paths; (paths = this.#mountPoints()).length > 0;) await detach(paths.at(-1)!, signal);
     const targets = (await readIfExists(this.#targets) ?? "").split("\0");
-    // Remove the mount points, which also unmounts the copies of these mounts in other namespaces.
+    // Remove the mount point directories. This also unmounts the volume in other mount namespaces that have
+    // inherited these mounts.
     const points = [...new Set(targets), this.#root].filter((path) => existsSync(path));
     if (points.length > 0) await run(["rmdir", "--ignore-fail-on-non-empty", "--", ...points], { signal });
     await Deno.remove(this.#targets).catch(ignoreMissing);

@@ -73,9 +73,9 @@ export class Routing {
       else if (existsSync(this.#file)) await Deno.remove(this.#file);
     }
     const result = await guard(isRouter ? "all" : await this.#routed());
-    // Enable forwarding in the default setting for new interfaces first, and then on each interface. In the
-    // other order, an interruption would leave the default off, and the next agent would wrongly assume that
-    // the machine's owner had enabled those interfaces.
+    // Enable forwarding in the default setting for new interfaces first, and then on each interface. An agent
+    // that finds the default off assumes that the machine's owner has enabled the forwarding interfaces. With
+    // the opposite order, an interruption would thus mislead the next agent.
     const missing = isRouter
       ? []
       : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));

@@ -21,7 +21,10 @@ const PROBE_MS = 10_000;
 /** Time after which copying an image's files to an empty share is given up, in milliseconds. */
 const SEED_TIMEOUT_MS = 600_000;
 
-/** Flags of mount(2) for the options that are not specific to a file system. Zero drops the option. */
+/**
+ * The mount(2) flag for each mount option that is not specific to a file system. An option whose flag is zero
+ * is accepted and ignored.
+ */
 const FLAGS = new Map([
   ...Object.entries({ ro: 1, noexec: 8, sync: 16, dirsync: 128, noatime: 1024, nodiratime: 2048 }),
   ...Object.entries({ relatime: 1 << 21, strictatime: 1 << 24 }),

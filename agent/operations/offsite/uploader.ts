@@ -351,8 +351,8 @@ export class Uploader implements AsyncDisposable {
         if (!await this.#inTime([slow], { ...session, deadlineMs: 0, work })) late.add(slow.name);
       }
     } catch (error) {
-      // Discard the staging repository even if the target is merely full, because each further attempt would
-      // leave more snapshots on the local disk.
+      // Delete the local repository in which snapshots wait for their upload. Do so even if the offsite
+      // target is merely full, because each further attempt would leave more snapshots on the local disk.
       if (!signal.aborted) await this.#discard();
       throw error;
     }

@@ -28,8 +28,8 @@ export function isLocalName(name: string): boolean {
  */
 export function withoutPrivateAddresses(query: DnsQuery, response: Uint8Array): Uint8Array {
   const { answers = [], additionals = [] } = dnsPacket.decode(Buffer.from(response));
-  // In the response to an A or AAAA query, allow private addresses in the additional section. Any response
-  // can list the addresses of the zone's name servers there.
+  // Look for private addresses in the answers. Check the additional section only for query types other than A
+  // and AAAA. In a response to those two, that section merely lists the addresses of the zone's name servers.
   const isAddressQuery = query.type === "A" || query.type === "AAAA";
   const isPrivate = [...answers, ...isAddressQuery ? [] : additionals].some((record) =>
     (record.type === "A" || record.type === "AAAA") && isPrivateAddress(record.data)

@@ -109,8 +109,8 @@ export class Clients {
   }
 
   /**
-   * Reports whether an address is certainly a trusted proxy: it is trusted, and any workload that can send
-   * from the address is trusted on purpose.
+   * Reports whether a request from this address certainly comes from a trusted proxy. The address must be in
+   * the list of trusted proxies. If workloads can also send from it, they must be explicitly trusted too.
    */
   readonly #isProxy = (address: string): boolean => {
     const workloads = this.#isWorkload(address) ? [canonical(address)] : this.#at(address).subnets;

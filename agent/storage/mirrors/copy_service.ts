@@ -176,8 +176,8 @@ export function copyService(
       const check = () => requireHold(names, movePeer);
       check();
       await prepareMove(names, { call, role: "successor" });
-      // Check again at the unmount that the workloads are still stopped for the move. They are stopped only
-      // for a limited time, which can run out during the flush.
+      // The workloads were stopped for the move, but only for a limited time, which can run out while the
+      // volume is being flushed. So check again, right before the unmount, that they are still stopped.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};
     },

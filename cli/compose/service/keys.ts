@@ -213,7 +213,8 @@ export const SECURITY_KEYS: KeyReaders = {
   },
   runtime(value, { template }) {
     const name = textOf(value);
-    // NVIDIA's runtime is not needed, because CDI passes the GPUs to the container.
+    // Treat `runtime: nvidia` as a request for all GPUs. NVIDIA's runtime itself is not needed, because the
+    // Container Device Interface (CDI) passes the GPUs to the container.
     if (name === "nvidia") template.devices.push(ALL_GPUS);
     else template.runtime = create(RuntimeSelectionSchema, { name });
   },

@@ -8,7 +8,10 @@ import { Daemon, DAEMON_PROGRAM } from "../daemon.ts";
 import { type Blocker, versionBlocker } from "./choice.ts";
 import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
 
-/** Size of the test write, in bytes. FUSE splits the write into parallel requests of at most 1 MiB. */
+/**
+ * Size of the write that tests whether QEMU handles parallel writes correctly, in bytes. FUSE splits the
+ * write into parallel requests of at most 1 MiB.
+ */
 const TEST_BYTES = 4 << 20;
 /**
  * Write rate in the test of whether QEMU handles parallel writes correctly. It is throttled, so that some

@@ -68,9 +68,9 @@ export class RangeTombstone {
       each.horizon.forEach(raise);
       each.removed.forEach((byte, at) => removed[at] |= byte);
     }
-    // Collect the keys that the new range tombstone must not treat as deleted. Start with the keys that every
-    // former range tombstone exempted. This node's own records are not enough for that, because it may be
-    // missing some.
+    // Collect the keys that the new range tombstone must not treat as deleted: those that all of the merged
+    // range tombstones exempted, and those of this node's remaining records. This node's records alone would
+    // not be enough, because it may be missing some.
     const kept = former.reduce((all, each) => all.intersection(each.kept), new Set(former.at(0)?.kept));
     for (const { key } of others) kept.add(hashesOf(key).id);
     for (const tombstone of tombstones) {

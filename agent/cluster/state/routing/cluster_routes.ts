@@ -132,8 +132,8 @@ export class ClusterRoutes {
   }
 
   /**
-   * Returns whether any node that routes may lead to has appeared, changed its address or disappeared since
-   * the last call.
+   * Returns whether any node that is the target of a route has appeared, changed its address or disappeared
+   * since the last call.
    */
   #hasOtherUpstreams(): boolean {
     const members = this.#options.membership.members();

@@ -33,7 +33,8 @@ export interface Consent {
   /** Everything that the project accesses outside its directory or application. */
   readonly reaches: readonly PlannedAccess[];
   /**
-   * Why the flag `--yes` is not enough to approve the new entries in `reaches`. Absent if `--yes` is enough.
+   * Why the flag `--yes` is not enough to approve the project's new accesses to outside resources
+   * (`reaches`). Absent if `--yes` is enough.
    */
   readonly doubt?: string;
   /** The consent to store once the user agrees. Absent if it equals the stored consent. */

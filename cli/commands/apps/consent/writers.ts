@@ -118,7 +118,8 @@ export class Writers {
 
   /** Whether only root, and no workload or other user, could have changed what the path resolves to. */
   isControlledOnlyByRoot({ realPath, links }: ResolvedPath): boolean {
-    // Check the parents of the resolved path too, because one of them may have replaced a symbolic link.
+    // Also check that no workload can write to the directories above the resolved path. A workload could have
+    // replaced a symbolic link there with a real directory.
     const above = { path: dirname(realPath), realPath: dirname(realPath), links };
     const entries = (links.length > 0 ? links : [realPath]).flatMap(withParents);
     return !this.couldWrite(above) && entries.every(isReplacedOnlyByRoot);

@@ -163,9 +163,9 @@ export class FailureDetector {
     if (watch === undefined) return;
     if (watch.isDoubted) this.#mustChoose = true;
     if (channel === "direct") watch.doubts = 0;
-    // If the node has repeatedly answered reports of its missing heartbeats through gossip, it is alive, and
-    // only the direct link to it is broken. Detect that, or the one broken link would make the whole cluster
-    // probe the node every few seconds.
+    // Detect a broken direct link to the node. If its heartbeats have been reported missing repeatedly, and
+    // it has answered each time through gossip, then the node is alive. Without this check, one broken link
+    // would make the whole cluster probe the node every few seconds.
     const isLinkBroken = channel === "gossip" && watch.doubts > 1;
     if (watch.role === "once") this.#watches.delete(view.id);
     else this.#expect(watch, isLinkBroken ? nowMs + BROKEN_LINK_MS : nowMs);

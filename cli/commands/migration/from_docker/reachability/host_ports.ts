@@ -34,7 +34,7 @@ export interface Use {
   host: string;
   /** The ports to which the service may connect; empty if unknown. */
   ports: readonly number[];
-  /** Whether `ports` is known, and not a guess. */
+  /** Whether the ports to which the service connects (`ports`) are known for certain, rather than guessed. */
   isExact: boolean;
   /**
    * The setting or file that mentions the host. Absent for a connection found in the kernel's connection
