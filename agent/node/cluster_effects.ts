@@ -265,9 +265,9 @@ export class ClusterEffects {
     // asked. The first one may be the dead node itself, because a mirror can take over a volume before that
     // node is declared failed.
     if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
-    // Use the workload id as the lock's key. Both the lock manager and the first node to attempt the failover
-    // are chosen by hashing their key, so they are then the same node. That node needs no remote call to get
-    // the lock, and the lock disappears if the node dies.
+    // Use the workload id as the lock's key. The node that grants a lock and the node that first attempts a
+    // failover are both chosen by hashing a key, so with the same key they are the same node. That node needs
+    // no remote call to get the lock, and the lock disappears if it dies.
     return locks.take(id, lockReason, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 

@@ -37,7 +37,7 @@ export function missingDisk({ dataDir, dataMount }: DataDisk): string | undefine
 /** Waits until the disk is mounted. Returns false if the signal aborts first. */
 export async function awaitDisk(disk: DataDisk, signal: AbortSignal): Promise<boolean> {
   while (!signal.aborted && missingDisk(disk) !== undefined) {
-    await sleep(POLL_MS, signal).catch(() => {}); // rejects only when the signal aborts
+    await sleep(POLL_MS, signal).catch(() => {}); // the sleep rejects only when the signal aborts, which ends the loop
   }
   return !signal.aborted;
 }

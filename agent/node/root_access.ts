@@ -202,7 +202,10 @@ export class RootAccess {
     });
   }
 
-  /** See {@linkcode ManagedDirectoryConsent.obstacle}. */
+  /**
+   * Returns why a host path cannot be converted to a managed directory, or undefined if it can be. See
+   * {@linkcode ManagedDirectoryConsent.obstacle}.
+   */
   managedDirectoryBlocker(path: string): Promise<string | undefined> {
     return new ManagedDirectoryConsent(this.#managedDirectories, this.application).obstacle(path);
   }

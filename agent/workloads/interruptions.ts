@@ -36,8 +36,8 @@ export async function restartWorkload(
 ): Promise<void> {
   const { id, spec } = workload;
   const conditions = context.options.conditions?.() ?? [];
-  // Check this before joining the workload's queue of operations, because a hung container runtime may be
-  // blocking that queue.
+  // Refuse the restart if the node has a fault that prevents starts. Check that before entering the
+  // workload's queue of operations, which a hung container runtime may be blocking.
   if (startsNothing(conditions)) {
     throw refusal(id, `its node could not start it, because ${conditionRefusal(conditions)}`);
   }

@@ -74,7 +74,8 @@ export class Joiner {
       }
     };
     await Promise.all(Array.from({ length: Math.min(PARALLEL, endpoints.length) }, worker));
-    // If this node still knows no other member, it has contacted itself, through an address that it does not recognize as its own.
+    // If a join succeeded but this node still knows no other member, it has contacted itself through one of
+    // its own addresses. Do not count that as a join.
     if (joined > 0 && this.#options.isAlone()) joined = 0;
     if (joined === 0 && reasons.length > 0) {
       throw new SerfError(`Cannot join "${addresses.join(", ")}": ${reasons.join("; ")}`);

@@ -4,7 +4,7 @@ import { Node } from "../memberlist/node.ts";
 
 /** Status of a member, with the numbers of Serf's protocol. */
 export const MemberStatus = { none: 0, alive: 1, leaving: 2, left: 3, failed: 4 } as const;
-/** One of {@linkcode MemberStatus}. */
+/** Status of a member in Serf, such as alive or failed; a value of {@linkcode MemberStatus}. */
 export type MemberStatus = typeof MemberStatus[keyof typeof MemberStatus];
 
 /**

@@ -113,8 +113,8 @@ export class SnapshotLog {
   }
 
   /**
-   * Records the clocks that have advanced. Returns the lines to append to the snapshot. Each time in `next` is one more than the
-   * last seen Lamport time.
+   * Returns the lines to append to the snapshot file for each Lamport clock that has advanced since the last
+   * call. Each value in `next` is one more than the last time that the clock has seen.
    */
   clocks(next: SnapshotClocks): string {
     const last = this.#clocks;

@@ -71,7 +71,7 @@ const PROGRAM_TIMEOUT_MS = 10_000;
 const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
   { name: DEFAULT_RUNTIME, program: "runc" },
   { name: CRUN_RUNTIME, program: "crun" },
-  { name: GVISOR_RUNTIME }, // needs no `program`, because `resolve` already runs runsc
+  { name: GVISOR_RUNTIME }, // needs no `program` to test, because `resolve` already runs gVisor's runsc
 ];
 
 /** Resolves OCI runtimes by name: checks their requirements and writes the files that their shims need. */

@@ -116,7 +116,8 @@ export async function registerImage(
       },
     });
   await store(image.manifest, manifestLabels(parsed));
-  // Store the innermost index first, so that each index refers to existing content.
+  // Image indexes can be nested. Store the innermost first, so that each index refers only to content that is
+  // already stored.
   for (const index of image.indexes.toReversed()) {
     await store(index, { "containerd.io/gc.ref.content.m.0": index.next.digest });
   }

@@ -76,7 +76,7 @@ export class BrowserSessions {
       return cipher.update(sealed.subarray(NONCE_BYTES, -TAG_BYTES), undefined, "utf8") +
         cipher.final("utf8");
     } catch {
-      return undefined; // The cookie belongs to another session, or is forged.
+      return undefined; // decryption fails if the cookie belongs to another session, or is forged
     }
   };
 

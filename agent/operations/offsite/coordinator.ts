@@ -203,8 +203,8 @@ export class Coordinator implements AsyncDisposable {
         ) await (await this.#tryOnce(signal)).saved;
       } catch (error) {
         if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
-        // Also pause after this error. The usual backoff depends on the failure having been recorded, which
-        // may have failed too.
+        // Pause before the next attempt. The regular backoff applies only once a failure has been stored, and
+        // storing it may have failed too.
         pauseMs = BACKUP_RETRY_MS;
       }
       await sleep(pauseMs, signal).catch(() => {}); // Ignore the error with which the sleep is aborted when the agent stops.

@@ -57,8 +57,8 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
       tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
     );
   }
-  // Remove the backups' old descriptions before the application's volumes, so that an interruption leaves no
-  // backup that lists missing volumes.
+  // Remove the backups' old manifests before the application's volume snapshots, so that an interruption
+  // leaves no backup that lists missing volumes.
   await repository.forget(replaced);
   await repository.forget(deleted.map(({ id }) => id));
   await repository.prune();

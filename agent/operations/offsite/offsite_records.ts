@@ -104,8 +104,8 @@ export class OffsiteRecords {
   }
 
   /**
-   * Id of the snapshot whose recovery has started to change the cluster and has not finished; undefined if
-   * there is none.
+   * Id of the offsite backup's snapshot from which the cluster is being recovered. Set from the recovery's
+   * first change until it has finished, and otherwise undefined.
    */
   get recovery(): string | undefined {
     const value = this.#records.get(RECOVERY)?.value;

@@ -15,7 +15,7 @@ import { imagesOf, type ImageVersion } from "../../spec/mounted_images.ts";
 
 const IMAGE_FILE = "image.tar";
 
-/** Dependencies of the functions of this file. */
+/** The components that are needed to save images in an offsite backup, and to load them again. */
 export interface SavedImagesOptions {
   nodeId: string;
   nodeName: string;

@@ -98,8 +98,8 @@ export class Purge {
   }
 
   /**
-   * Records that the leftovers in Docker on this node are deleted, so that a purge from another node does not
-   * ask for root here again.
+   * Records that what the application's migration left in Docker on this node has been deleted. A later purge
+   * from another node then does not ask the user to run it as root on this node.
    */
   async #markDockerPurged({ docker }: Inventory): Promise<void> {
     const { apps: { store, inventory }, nodeId } = this.#options;

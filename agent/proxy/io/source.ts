@@ -128,7 +128,8 @@ export class Source {
       let isDone = false;
       const done = () => void (isDone = true);
       this.readAhead().then(done, done); // Ignore a failure here. The next `fill` reports it.
-      // Available data arrives within the microtasks of a read, without a turn of the event loop.
+      // Wait a few microtasks for the read. If data is already available, the read completes within them,
+      // without a turn of the event loop.
       for (let turn = 0; turn < READY_TURNS && !isDone; turn++) await undefined;
       if (!isDone) return;
       this.#takeAhead();

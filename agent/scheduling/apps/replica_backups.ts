@@ -78,7 +78,7 @@ export class ReplicaBackups {
       this.#changing.add(id);
       manager.changeBackups(workload, template.backup).catch(async (error) => {
         log.warn("cannot change the backup settings of a replica", { id, reason: reasonOf(error) });
-        await sleep(RETRY_MS, signal).catch(() => {}); // the agent is stopping
+        await sleep(RETRY_MS, signal).catch(() => {}); // the sleep rejects only when the agent is stopping
       }).then(() => {
         this.#changing.delete(id);
         this.adjust(application);

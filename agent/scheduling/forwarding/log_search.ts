@@ -154,7 +154,8 @@ export class LogSearch {
           const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
           if (hasLog && pending.has(from)) found.push({ id, nodeId, endedMs });
           pending.delete(from);
-          // Defer the abort, because gossip is still processing the response packet.
+          // End the query once all nodes have responded. Do that in a microtask, because the gossip code that
+          // calls this callback is still processing the response packet.
           if (pending.size === 0) queueMicrotask(() => done.abort());
         },
       });

@@ -187,9 +187,9 @@ export class FailedStarts implements AsyncDisposable {
     const [first] = volumes;
     const { workloadId } = request;
     const earlier = first.mirroring!.failedStart;
-    // The list of nodes on which the start has failed is reset when this key changes. Use the application's
-    // serving revision as the key rather than the replica's own revision. Replicas that share the volumes can
-    // have different revisions, and would keep resetting the list.
+    // The volume records the nodes on which the start has failed, and that list is reset whenever `revision`
+    // changes. Use the application's serving revision, because replicas that share the volumes can have
+    // different revisions of their own, and would keep resetting the list.
     const revision = (request.replica && apps.rollout(request.replica.application)?.value.serving) ??
       workloadId;
     const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];

@@ -326,7 +326,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         copies,
         content,
         mirroring: isImage ? mirroring ?? SINGLE_IMAGE : undefined,
-        // Checked again, because another node may have created a volume with this name in the meantime.
+        // After the data is written, check again that the name is unused, because another node may have
+        // created a volume with this name in the meantime.
         whenRestored: () => this.#requireUnused(name),
       });
     };

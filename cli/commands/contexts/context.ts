@@ -41,7 +41,7 @@ export async function contextUse(name: string, io: Io): Promise<number> {
   return exitCode.ok;
 }
 
-/** Runs `hypercore context remove NAME`. */
+/** Runs `hypercore context remove NAME`. Deletes the stored connection settings with that name. */
 export async function contextRemove(name: string, io: Io): Promise<number> {
   const stored = readContexts(io);
   findContext(stored, name);

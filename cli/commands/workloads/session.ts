@@ -238,7 +238,8 @@ export class DetachScanner {
     const pass: number[] = [];
     for (const byte of data) {
       while (this.#matched > 0 && byte !== this.keys[this.#matched]) {
-        // Keeps the longest suffix of the held bytes that is a prefix of the sequence.
+        // The byte does not continue the detach key sequence. Forward the bytes held back so far, except for
+        // the longest suffix that could still be the start of the sequence.
         const keep = this.#shorterMatch();
         pass.push(...this.keys.slice(0, this.#matched - keep));
         this.#matched = keep;

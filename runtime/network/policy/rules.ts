@@ -74,7 +74,7 @@ const COPIED_KEYS = new Set(
 export interface Uplink {
   /** The source addresses, in CIDR notation. */
   source: string;
-  /** Packet mark of the connections to these addresses. */
+  /** Packet mark of the connections that use these addresses, by which their packets are routed. */
   mark: number;
 }
 

@@ -122,7 +122,7 @@ export class PacketQueue implements AsyncDisposable {
 
   #deliver(messages: readonly NetlinkMessage[]): void {
     for (const { type, body } of messages) {
-      if (type !== MSG_PACKET) continue; // an error about a verdict for a packet that the kernel had already dropped
+      if (type !== MSG_PACKET) continue; // skip error messages, which the kernel sends if it gets a verdict for a packet that it has already dropped
       const attributes = parseAttributes(body.subarray(FIXED_BYTES));
       const header = attributes.get(PACKET_HDR)!;
       const id = header.slice(0, 4);

@@ -81,9 +81,9 @@ while read -r command first second third; do
       else
         echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"
       fi
-      # Keep the container's mount namespace open after its main process has started. init.sh keeps the
-      # shared virtiofs directories mounted to avoid a kernel bug, and this keeps the mounts below them from
-      # being unmounted too.
+      # Hold the container's mount namespace open once its main process has started, so that the mounts below
+      # the shared virtiofs directories are never unmounted. init.sh keeps those directories themselves
+      # mounted, to avoid a kernel bug.
       [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;
     release) groups= ;;

@@ -10,7 +10,10 @@ export interface ChannelBinding {
    * client side.
    */
   clientExporter: Uint8Array;
-  /** Exported keying material with the server's label. */
+  /**
+   * Secret bytes that both ends derive from the TLS session (RFC 5705), using the exporter label for the
+   * server side.
+   */
   serverExporter: Uint8Array;
   /** SHA-256 of the server's certificate (DER). */
   serverFingerprint: Uint8Array;

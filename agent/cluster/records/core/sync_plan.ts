@@ -131,8 +131,8 @@ export class SyncPlan {
     if (member === undefined) return;
     if (digest !== undefined) {
       member.fetched = digest;
-      // The records are up to date only if the member's digest has not changed while they were being fetched.
-      // Otherwise another fetch stays pending.
+      // No further fetch is needed if the fetched records match the digest that the member last announced.
+      // Otherwise they have changed again, and another fetch stays pending.
       if (member.digest === digest) member.isPending = false;
       member.failures = 0;
     } else if (++member.failures >= PULL_ATTEMPTS) this.#differing.delete(nodeId);

@@ -26,7 +26,8 @@ export class HostDirectories {
    * those directories.
    */
   async folders(name: string, options: ChangeOptions): Promise<GetFoldersResponse> {
-    // Taking the lock also fetches the records that the previous change wrote on another node.
+    // Take the application's lock even though this only reads. Doing so fetches the records that the previous
+    // change has written on another node.
     const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
     try {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);

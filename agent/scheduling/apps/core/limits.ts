@@ -31,8 +31,8 @@ export const MAX_REVISIONS = 10;
  */
 export const CLEANUP_START = 0.75;
 /**
- * Fraction of the quotas at which the early deletion of old revisions stops. The gap to {@linkcode
- * CLEANUP_START} keeps every rollout from having to search for revisions to delete.
+ * Old revisions are deleted early until the record store's usage falls to this fraction of its quotas. It is
+ * lower than {@linkcode CLEANUP_START}, so that the next rollout does not trigger another cleanup at once.
  */
 export const CLEANUP_END = 0.7;
 /**

@@ -52,7 +52,10 @@ export interface HostMounts {
   deployed: readonly HostMount[];
 }
 
-/** The parts of an application that need consent, and those that identify its project. */
+/**
+ * The fields of a Compose project that identify it, or that list the accesses for which the user's consent
+ * may be needed.
+ */
 type Project =
   & ProjectKey
   & Pick<

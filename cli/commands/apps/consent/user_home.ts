@@ -78,7 +78,8 @@ export async function readWithUserHome(
     .map((home) => home === (input.home ?? ownHome) ? first : tryReading({ ...input, home }));
   const wasMounted = (path: string) => past.isDownInDocker ? existsSync(path) : past.paths.includes(path);
   const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
-  // The sort is stable, so the preferred directory wins a tie.
+  // Choose the home directory with which the most mount sources stay the same. The sort is stable, so the
+  // preferred directory wins a tie.
   const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
   // The project may be unreadable with the home directory that `~` meant in earlier deployments. Report that
   // as an error, because reading it with another home directory would silently change the sources of its

@@ -15,7 +15,10 @@ import type { Changes } from "../deployment/changes.ts";
  */
 export const JOURNALS = "deployments";
 
-/** Content of `NAME.json`. */
+/**
+ * Content of the file `NAME.json`, in which a deployment stores the changes that may have to be undone (its
+ * undo journal).
+ */
 export interface StoredJournal {
   applications: string[];
   /** How to reach the agent. */
