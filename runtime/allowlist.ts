@@ -71,8 +71,9 @@ export class Allowlist {
   }
 
   /**
-   * Returns the entries among `wanted` that the allowlist lacks, like {@linkcode refused}. For callers
-   * outside the agent: it uses the `--allow-*` flags that the agent recorded at its last start.
+   * Returns the entries among `wanted` that the allowlist lacks, for callers outside the agent. Unlike
+   * {@linkcode refused}, it reads the agent's `--allow-*` flags from the file that the agent wrote at its
+   * last start.
    */
   recordedRefusals(wanted: readonly string[], application?: string): string[] {
     return refusedBy(Object.values(this.list()).flat(), { wanted, application });

@@ -32,11 +32,11 @@ export class FreeMemory {
   }
 
   /**
-   * Returns the memory that would be free and unreserved if the workloads in `without` were gone, in bytes.
-   * `reservations` lists each workload's id and reserved bytes.
+   * Returns how much memory would be neither used nor reserved if the workloads in `without` were gone, in
+   * bytes. `reservations` lists each workload's id and reserved bytes.
    *
-   * Workloads that have only the small default reservation count with their actual usage. That reservation
-   * only has to be free when they start.
+   * The small default reservation is not held back for a running workload. It is only checked when the
+   * workload starts.
    */
   leftBytes(reservations: Iterable<readonly [string, number]>, without: ReadonlySet<string>): number {
     let bytes = this.gauge.measure().freeBytes;

@@ -173,7 +173,8 @@ export interface BuildInput {
   /** The command-line argument of the image builder in which this path appears. */
   argument?: string;
   /**
-   * The path as written at the end of the builder's argument, if that argument contains more than the path.
+   * The path exactly as it is written at the end of `argument`. Set only if that argument contains more than
+   * the path.
    */
   text?: string;
 }

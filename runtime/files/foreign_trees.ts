@@ -110,7 +110,10 @@ class ForeignFile implements Disposable {
     return this.#open(path, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS);
   }
 
-  /** Like {@linkcode open}, but creates missing components as directories with mode 0755. */
+  /**
+   * Opens a path below this directory, like {@linkcode open}. Creates missing components as directories with
+   * mode 0755.
+   */
   openOrCreate(path: string): ForeignFile {
     let current = this.open(".");
     for (const name of path.split("/").filter((each) => each !== "")) {

@@ -112,7 +112,8 @@ export async function unpackDirectory(
   const makeDirectory = (path: string, mode: number) => {
     if (!made.has(path)) {
       makeDirectory(path.slice(0, Math.max(0, path.lastIndexOf("/"))), DIRECTORY_MODE);
-      // Fails if the path is a symbolic link, which could lead out of `dir`.
+      // This call fails if the archive has already created a symbolic link at the path. That is intended,
+      // because the link could lead out of `dir`.
       Deno.mkdirSync(`${dir}/${path}`);
       made.add(path);
     } else if (mode === DIRECTORY_MODE || path === "") return;

@@ -229,7 +229,7 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** Like {@linkcode sleep}, but does not keep the process alive. */
+/** Waits `ms` milliseconds. Unlike {@linkcode sleep}, the timer does not keep the process alive. */
 export function sleepUnref(ms: number): Promise<void> {
   return new Promise((resolve) => Deno.unrefTimer(setTimeout(resolve, ms)));
 }

@@ -358,9 +358,9 @@ export class FrontEnd {
   }
 
   /**
-   * Starts a new dirty bitmap, which tracks the blocks that a mirror may lack, and then calls `settle`. That
-   * callback returns whether the mirror's disk has all earlier writes. If so, the new bitmap replaces the
-   * previous one. Otherwise the previous bitmap stays in use.
+   * Starts a new dirty bitmap, which tracks the blocks that a mirror may lack from now on. Then calls
+   * `settle`, which returns whether the mirror's disk has all writes from before the new bitmap. If so, the
+   * new bitmap replaces the previous one. Otherwise the previous bitmap stays in use.
    */
   async advanceBitmap(
     peerId: string,

@@ -509,9 +509,9 @@ export class PrimaryStack implements Primary, Disposable {
     if (isHealthy) void this.#resyncs.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     if (state.kind !== "serving" || isHealthy) return state;
-    // On a saturated disk, the health probe times out because it is queued behind the workload's writes. If
-    // enough writes have completed meanwhile, then all mirrors are acknowledging writes, and the volume is
-    // only slow.
+    // The volume's health probe has timed out. It may just have been queued behind the workload's writes on a
+    // saturated disk. If enough writes have completed meanwhile, all mirrors are responding, and the volume
+    // is only slow.
     const isOnlySlow = this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
     if (!isOnlySlow && !isResyncing && !this.#resyncs.isActive) return state;
     // The writes hang while a resync is running, so the mirror that is being resynced may be the cause.

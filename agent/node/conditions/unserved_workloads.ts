@@ -111,8 +111,9 @@ function isAffected(
 ): boolean {
   const volumes = volumeNames(spec.mounts);
   if (volumes.some((name) => failedVolumes.includes(name))) return true;
-  // A healthy workload with a read-only file system is not affected by a failure of the data disk. Workloads
-  // with volumes were handled above, because their volumes may be on another disk.
+  // A healthy workload with a read-only root file system writes nothing to the node's data disk, so a failure
+  // of that disk does not affect it. A workload with volumes is judged by the state of its volumes instead,
+  // which may be on another disk.
   const needsNoDisk = spec.security?.isReadOnly && health?.status === "healthy";
   if (conditions.includes("disk") && volumes.length === 0 && !needsNoDisk) return true;
   const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);

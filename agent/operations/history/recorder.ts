@@ -169,9 +169,9 @@ export class Recorder implements Disposable {
       return;
     }
     this.#look(nowMs);
-    // This node may have recorded an outage wrongly, so compare with the histories of other nodes. Wait until
-    // one tick after the outage ended, because they can disprove it only once its end is in the past by their
-    // clocks too.
+    // If this node has recorded an outage that may not have been real, compare its history with those of
+    // other nodes. Wait one tick after the outage's end, so that the end is in the past by their clocks too.
+    // Only then can their histories disprove it.
     if (nowMs - (this.#doubtfulEndMs ?? nowMs) >= TICK_MS) {
       this.#doubtfulEndMs = undefined;
       askOthers();

@@ -187,9 +187,9 @@ export class BackupRuns {
     // Wait until the new backup exists for all volumes, on all participating nodes, before deleting any older
     // backup.
     const reports = await participant.barrier({ times: own.map(BigInt) });
-    // In a backup that spans several nodes, the other nodes keep their snapshots of this restore point from
-    // now on. So this node must keep its own too. Remove them from the list of incomplete snapshots, which a
-    // retry would replace.
+    // If other nodes take part in this backup, they now keep their snapshots of the new restore point, so
+    // this node must keep its snapshots as well. Remove them from the list of incomplete snapshots, which a
+    // retried backup would replace.
     if (task.hasOthers) forget();
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));

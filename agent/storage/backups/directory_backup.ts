@@ -108,9 +108,9 @@ export async function backUpDirectories(
 }
 
 /**
- * Repeats the preliminary backups of directories that are in use, until a round is quick or no longer takes
- * half as long as the previous one. During a slow round, more files may change than the final backup could
- * copy while the workloads are paused.
+ * Repeats the preliminary backups of directories that are in use, so that few changes remain for the final
+ * backup, during which the workloads are paused. Stops when a round is quick enough, or when it takes more
+ * than half as long as the previous round.
  */
 async function draftUntilShort(
   sources: readonly VolumeSource[],

@@ -236,8 +236,8 @@ export class Leases implements AsyncDisposable {
     for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {
       if (this.#leases.has(name) || !this.#copies.isMirrored(name)) continue;
       const volume = await store.get(name);
-      // Start tracking the volume's lease, unless the volume is already marked as leased. In that case it was
-      // moved here from another node, and tracking begins when its workload starts.
+      // Start tracking a lease for a volume that has none yet. Skip a volume that is already marked as leased
+      // on disk: it has just moved here from another node, and its lease is tracked once its workload starts.
       if (volume?.copy && !volume.isLeased && this.#valueOf({ copy: volume.copy })?.leaseMs === 0) {
         this.#track(volume);
       }

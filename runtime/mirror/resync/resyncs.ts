@@ -160,8 +160,8 @@ export class Resyncs {
   }
 
   /**
-   * Removes the relay daemons of resyncs that have exited. No replication daemon may still be sending writes
-   * to one of them.
+   * Removes the exited relay daemons, which forwarded writes to mirrors during their resyncs. Call this only
+   * when no replication daemon sends writes to them any more.
    */
   async removeRelays(): Promise<void> {
     for (const daemon of await this.#endedRelays()) await daemon.remove();

@@ -78,7 +78,8 @@ export class PacketQueue implements AsyncDisposable {
       ...attribute(CFG_CMD, [CMD_BIND, 0, 0, 0]),
       ...attribute(CFG_PARAMS, [...uint32(COPIED_BYTES), COPY_PACKET]),
       ...attribute(CFG_QUEUE_MAXLEN, uint32(QUEUE_LENGTH)),
-      // Keep a GSO batch of datagrams as one packet, because the firewall has counted it as one.
+      // Tell the kernel to queue a batch of datagrams (generic segmentation offload) as one packet instead of
+      // splitting it, because the firewall has counted the batch as one packet.
       ...[CFG_MASK, CFG_FLAGS].flatMap((type) => attribute(type, uint32(CFG_F_GSO))),
     ]);
     // Read once to check whether the kernel has rejected the configuration. Any error is already queued when

@@ -92,8 +92,9 @@ export class Writers {
   /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
     if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
-    // Keep a stored spawn request only if it is for a workload of the writer itself, or of a revoked node. A
-    // writer has no reason to store any other request, so such a record is quarantined.
+    // The key of a stored spawn request names the workload's node. The record stays in force if that node is
+    // its writer, or is revoked. A node has no legitimate reason to write any other spawn request, so those
+    // are quarantined.
     const [, nodeId] = key.split("/");
     return nodeId === writer || this.isRevoked(nodeId) ? "kept" : "suspended";
   }

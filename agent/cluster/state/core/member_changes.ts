@@ -92,8 +92,8 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     }
     const life = lifeOf(view, member, before === undefined);
     const isMoved = table.setLife(view, life, nowMs);
-    // If a member is already gone when the local node first learns of it, the local node has never seen it
-    // alive.
+    // For a newly discovered member, clear the time at which it was last seen alive. If it is already down,
+    // the local node has never seen it alive.
     if (before === undefined) view.lastAliveMs = undefined;
     const isNewlyThere = life === "live" && (isMoved || before === undefined || kindBefore !== view.kind);
     if (isNewlyThere) change.appeared.push(view);

@@ -200,8 +200,8 @@ function isOtherServiceStarting(situation: Situation, service: string): boolean 
     const workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
-      // This replica counts as ready without having passed a health check, so it may still be starting and
-      // not accept connections yet.
+      // The replica counts as ready, but has not passed a health check. Check whether it may in fact still be
+      // starting, and so not accept connections yet.
       return mayCreateData(situation, replica) ||
         (!rollout.servingIds.includes(id) && !memory.isUpFor(instance!, MIN_UPTIME_MS, nowMs));
     }

@@ -124,7 +124,8 @@ export class Copier implements Disposable {
    * stopping the services, because all later changes must be copied during the downtime.
    */
   async catchUp(): Promise<void> {
-    // Copy the largest first, so that few new changes accumulate while the smaller ones are copied.
+    // Copy the largest directories first. The smaller ones then take little time, so few new changes
+    // accumulate in the large ones before the services stop.
     for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
   }
 

@@ -122,8 +122,9 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     // data that was copied into volumes, because it may be in use.
     if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
     for (const each of this.attempts.toReversed()) {
-      // Skip this application if this command never began to copy data into its volumes. Any stored consent
-      // to mount them may then come from another command, and must not be withdrawn.
+      // Skip the cleanup of an application if this command never began to copy data into its volumes. Any
+      // stored consent to convert its directories may then come from another command, and must not be
+      // withdrawn.
       if (each.request.application!.sources!.copyId === "") continue;
       await withdrawUnusedConsents(each).catch(warn(io));
       await cancelCopy(each.request.application!, each).catch(warn(io));

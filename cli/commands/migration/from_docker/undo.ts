@@ -67,8 +67,9 @@ async function discard(
         timeoutMs: 0,
       })
     ) {
-      // The agent has begun the removal, so the application existed. Record that in the undo journal now,
-      // because the agent may have stored the application only after the check above.
+      // A "plan" event means that the agent has begun the removal, so the application did exist. Record that
+      // in the undo journal now. The check above can miss an application that the agent stored just
+      // afterwards.
       if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);

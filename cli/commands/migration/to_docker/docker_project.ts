@@ -135,8 +135,9 @@ async function unmountedVolume(
     await engine.change(["volume", "create", ...flags, "--", name]);
     return (await engine.inspect("volume", [name]))[0];
   }
-  // Reuse only a volume that belongs to this project. An API token can choose volume names, and must not be
-  // able to overwrite another project's data that way.
+  // Reuse an existing Docker volume only if the Compose files declare it or it belongs to this project. A
+  // client with an API token can choose the names of cluster volumes, and must not be able to overwrite
+  // another project's data that way.
   if (declared !== undefined || labelOf(present, "project") === projectName) return present;
   throw new Error(
     `Docker's volume ${name} does not belong to the project ${projectName}, so it cannot take the data of ${volume}. ` +

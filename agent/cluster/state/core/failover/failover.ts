@@ -564,8 +564,8 @@ export class Failover implements RescheduleView {
 function isRestorableByOperator(state: WorkloadState): boolean {
   const { replica, backup } = state.sourceRequest ?? {};
   if (replica !== undefined || (backup === undefined && state.backupAtMs === 0n)) return false;
-  // Treat a stopped workload as running, so that its stored spawn request is kept and an operator can still
-  // restore it.
+  // Evaluate a stopped workload as if it were running. Its stored spawn request is then kept, so that an
+  // operator can restore it from a backup if its node is lost.
   const failover = failoverOf(state, state.status === "stopped" ? { status: "running" } : {});
   return failover.failsOver || failover.reason === "no-mirror";
 }
