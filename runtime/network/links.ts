@@ -95,8 +95,8 @@ export class VethLinks {
     const action = `create interface "${hostInterface}"`;
     let { hasIpv6 } = this;
     this.#wanted.set(hostInterface, address);
-    // Choose the MAC address here. udev would replace an address that the kernel chose, possibly after the
-    // container has learned it.
+    // Give the host's end of the veth pair an explicit MAC address. udev would replace an address that the
+    // kernel chose, possibly after the container has cached it.
     const pair =
       `link add ${hostInterface} address ${randomMac()} type veth peer name ${CONTAINER_INTERFACE}`;
     await this.#ip(action, {

@@ -120,8 +120,8 @@ export class PreparedNetworks implements AsyncDisposable {
       this.#creating = undefined;
       this.#plan();
     }, (error) => {
-      // Creation fails if, for example, all addresses are in use. It is retried after the next change of a
-      // container's network.
+      // Creating a network in advance can fail, for example if all IP addresses are in use. It is tried again
+      // the next time that a container's network changes.
       this.#creating = undefined;
       if (!cancel.signal.aborted) log.debug("cannot prepare a network", { error: reasonOf(error) });
     });

@@ -119,7 +119,10 @@ export class NodeProbes {
     ];
   }
 
-  /** Probes a port that is known to be open. */
+  /**
+   * Probes a port that is known to be open, to test the network path to it. The test passes if the port
+   * responds.
+   */
   async #expect(line: Line, target: PortTarget, from?: ProbeNetwork): Promise<ProbeResult[]> {
     const state = await this.#probe(target, { netnsPath: from?.netnsPath, insists: true });
     const protocol = target.datagram ? "udp" : "tcp";

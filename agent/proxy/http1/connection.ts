@@ -464,7 +464,7 @@ export class Http1Connection implements Connection, Watched {
       }
     } catch (error) {
       if (!(error instanceof HttpError) || sink.started) throw error;
-      this.#tally.status = 0; // Nothing was sent to the client yet, so an error response is still possible.
+      this.#tally.status = 0; // Clear the recorded response status. Nothing was sent to the client yet, so the error thrown below becomes the response.
       throw malformed(error);
     } finally {
       sink.release();

@@ -389,8 +389,9 @@ function limitRollback(
       isNested: true,
       present: kept,
     });
-    // The rules for restricted tokens have just changed the request's runtime so that it requires KVM. A
-    // rollback would restore the stored template without that change, so reject it.
+    // The check above for tokens with a limited scope may have changed the request's runtime to require KVM.
+    // Reject the rollback in that case, because it would deploy the stored service definition, which lacks
+    // this safeguard.
     if (request.runtime !== template!.runtime) {
       throw denied(
         "roll back service",

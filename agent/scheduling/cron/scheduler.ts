@@ -195,8 +195,8 @@ export class Scheduler implements Disposable {
   }
 
   /**
-   * Resets a schedule whose last decision or creation time lies in the future, provided a majority agrees
-   * with this node's clock.
+   * Repairs a cron schedule whose last run or creation is dated in the future, by marking it as processed up
+   * to now. Does so only if a majority of the nodes agrees with this node's clock.
    */
   async #revoke(id: string, last: LastRun | undefined): Promise<void> {
     const { schedules, electors, scheduleClock } = this.#options;

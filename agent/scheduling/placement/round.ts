@@ -386,7 +386,10 @@ export class Round {
 export interface GroupCapacityOptions {
   /** The spawn requests of the other workloads in the group. */
   companions: readonly VmSpawnRequest[];
-  /** Whether nodes without capacity for the whole group are rejected. If false, they are tried last. */
+  /**
+   * Whether the chosen node must have capacity for all workloads that must run together. If false, nodes
+   * without that capacity are tried last instead of being rejected.
+   */
   isRequired: boolean;
   /**
    * Returns a node's offer to run a workload whose volumes it does not have yet. Throws if the node would

@@ -194,8 +194,8 @@ export class BackupRuns {
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
-      // Damaged backups expire only by their age, because they do not count towards `keep`. One that is dated
-      // in the future would therefore never expire, so reset its time to zero.
+      // Set the time of damaged backups that are dated in the future to zero, so that they expire. Damaged
+      // backups are deleted only by age, not by the count `keep`, so a future date would preserve them.
       const lost = repository.catalog.lost.map((each) => each.atMs > atMs ? { ...each, atMs: 0n } : each);
       const expired = expiredSnapshots([...retained[i], ...lost], { ...task, volumes: ids, times });
       const removed = [...replaced[i], ...expired];

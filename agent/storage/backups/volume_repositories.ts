@@ -238,8 +238,8 @@ export class VolumeRepositories {
   }
 
   /**
-   * Deletes the data of failed backups, at most once per {@linkcode PRUNE_MS}. {@linkcode complete} also does
-   * this.
+   * Deletes the data that failed backups have left in a repository, at most once per {@linkcode PRUNE_MS}.
+   * After a successful backup, {@linkcode complete} does the same.
    */
   async prune(open: OpenRepository, signal: AbortSignal): Promise<void> {
     const { repository, places: [{ nodeId }] } = open;

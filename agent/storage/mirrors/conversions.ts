@@ -42,8 +42,9 @@ export class Conversions {
    */
   #interrupting = 0;
   /**
-   * Starting workloads that may already have passed {@linkcode remountUnused}. They count as users of the
-   * volume even without a container, because their processes can run before the container is reported.
+   * Workloads whose start has been allowed to use the volume (see {@linkcode remountUnused}). They count as
+   * its users even before they have a container, because their processes can run before the container is
+   * reported.
    */
   readonly #admitted = new WeakSet<Workload>();
   #failedGrowth: Error | undefined;

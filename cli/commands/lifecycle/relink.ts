@@ -321,8 +321,8 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   await root.recordWritable(
     relinks.filter(({ mount }) => !mount.readOnly).map(({ resolved }) => resolved.realPath),
   );
-  // Record both the old and the new host path to which the mount's source leads. The old one is not recorded
-  // yet if version 0.4.0 made the deployment.
+  // For each mount whose symbolic link has changed, record both the old and the new target of the link. The
+  // old target is not recorded yet if version 0.4.0 made the deployment.
   await root.declaredPaths.add(
     relinks.flatMap(({ declared, resolved: { realPath } }) => [declared, { ...declared, realPath }]),
   );

@@ -7,7 +7,7 @@
 export interface LabeledContainer {
   /** The name of the container's project or application. A standalone container has its own name. */
   owner: string;
-  /** Whether the container takes part in the migration. */
+  /** Whether the container belongs to a project that is being migrated between Docker and the cluster. */
   isMigrating: boolean;
   labels: Readonly<Record<string, string>>;
   networks: readonly string[];

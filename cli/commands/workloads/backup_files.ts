@@ -55,8 +55,8 @@ interface Source {
   /** The absolute host path, if the user named a path in a managed directory. */
   hostPath?: string;
   /**
-   * The managed directory that contains the source, by volume name. Empty if the user did not name a host
-   * path.
+   * If the user named a host path in a managed directory: that directory's path, keyed by its volume's name.
+   * Otherwise empty.
    */
   directories: DirectoryPaths;
 }

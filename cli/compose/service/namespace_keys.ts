@@ -113,7 +113,10 @@ function leaveToNode({ section, project: { notes }, template }: ServiceDraft): v
   template.capAdd = capAdd;
 }
 
-/** Reports whether a service has a device that it cannot open from a user namespace. */
+/**
+ * Reports whether a service uses a host device that it could not open from inside a user namespace, and so
+ * must run without one.
+ */
 function needsNodeUsers({ devices }: ServiceDraft["template"]): boolean {
   return devices.some((device) => device.startsWith("/") && !OPEN_DEVICES.test(device));
 }

@@ -128,9 +128,10 @@ export class CopyJob {
         name: bypass,
         granularity: BLOCK_BYTES,
       });
-      // Verify that the new QEMU block node reports writes and flushes as failed. QEMU must not count the
-      // outdated mirror as one of the copies that have a write. Test the write first: until a block node has
-      // had a write, QEMU acknowledges its flushes without forwarding them.
+      // Verify that the QEMU block node for the mirror being resynced reports all writes and flushes as
+      // failed. That is intended: otherwise QEMU would count this outdated mirror among the copies that have
+      // stored a write. Test the write first, because QEMU acknowledges flushes without forwarding them until
+      // a node has had a write.
       await addExport(monitor, node);
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {

@@ -10,7 +10,7 @@ import type { PeerLink } from "../peer_link.ts";
 import type { Stamp } from "../stamp.ts";
 import { countBlocks, takeBlocks } from "./block_ranges.ts";
 
-/** Initial and maximum size of the window, which is the number of blocks in flight. */
+/** Initial and maximum number of blocks that the resync of a mirror has in flight at once. */
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
 /**
  * Amount of data that a resync copies in one step (a slice), as a multiple of the number of blocks in flight.

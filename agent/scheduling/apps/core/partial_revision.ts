@@ -47,8 +47,8 @@ export function keptReplicas(situation: Situation): DesiredReplica[] {
  */
 export function isUndecided(situation: Situation): boolean {
   const { instances, memory, nowMs } = situation;
-  // Use `filter` instead of `some`, so that every replica is evaluated. `memory` forgets how long a replica
-  // has been up unless it is asked on each evaluation.
+  // Use `filter` instead of `some`, which would stop at the first match. `memory.isUpFor` must be called for
+  // every replica each time, or it forgets how long that replica has been up.
   return dataWriters(situation).filter((replica) => {
     if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
     const instance = instances.get(replica.id);

@@ -128,8 +128,8 @@ export async function reviewConsent(
 }
 
 /**
- * Returns the consent that a checkout implies: the Compose files may name the application, and use its
- * volumes and networks.
+ * Returns the consent that the user gives implicitly by running `hypercore checkout`: the checked-out Compose
+ * files may deploy the application, and use its volumes and networks.
  */
 export async function checkoutConsent(project: ProjectKey, io: Io): Promise<Consent> {
   const { allowed, mounts } = await readConsent(project, io);

@@ -64,7 +64,7 @@ export class Failover implements RescheduleView {
   #replanMs = 0;
   #requestSweepMs = REQUEST_SWEEP_MS;
   #pairSweepMs = 0;
-  /** Number of consecutive periodic checks that found exactly two members. */
+  /** Number of consecutive periodic checks in which the cluster had exactly two members. */
   #pairSweeps = 0;
   /** Whether this agent has ever warned that it has no majority. */
   #hasWarned = false;

@@ -310,7 +310,8 @@ export class FailureDetector {
     watch.lookMs = sinceMs + DOUBT_AGENT_MS;
     watch.probe = undefined;
     watch.isDoubted = false;
-    // Recompute the next wake-up time, to avoid a needless wake-up for each heartbeat that arrives on time.
+    // If the failure detector's timer was set for the heartbeat that has just arrived, move it to the next
+    // deadline. Otherwise the timer would fire needlessly for every heartbeat that arrives on time.
     if (wasNext && this.#watches.size <= MAX_WATCHED) this.#plan();
     else this.#nextMs = Math.min(this.#nextMs, watch.stepMs);
   }
