@@ -19,8 +19,8 @@ import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs the command line of this process. Returns the exit code. */
 export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
-  // Run this step before anything else, because it may re-execute the process with the same arguments.
-  // `cluster` is an alias of `agent`.
+  // When starting the agent, configure Deno's socket polling before anything else, because that may
+  // re-execute the process with the same arguments. `cluster` is an alias of the command `agent`.
   try {
     if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
   } catch (error) {

@@ -89,7 +89,8 @@ export async function prepareSnapshot(
   try {
     return await prepareWithRetry(prepare);
   } catch (error) {
-    // The existing snapshot was left by an agent that was killed during a creation.
+    // If the snapshot already exists, it is left over from an agent that was killed while creating the
+    // container. Replace it.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
     await removeSnapshot(context, id, signal);
     return await prepare();

@@ -199,7 +199,8 @@ export class ContainerFiles implements FileAccess {
       }
       throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
     }
-    // Paths are resolved synchronously, so a path that leads to a silent server would block the whole agent.
+    // Check first that the servers of the container's network shares respond. Paths are resolved
+    // synchronously, so a path on an unresponsive share would block the whole agent.
     const silent = shares.length > 0 ? await findSilentShare(task.pid) : undefined;
     if (silent !== undefined) {
       const reason = `the server of its share "${silent}" does not respond; try again once it does`;

@@ -222,9 +222,9 @@ export async function touchImages(
   for (const image of (await client.images.list({}, { signal })).images) {
     const { name, target } = image;
     if (!(isDeletable(image) || isBuilt(name)) || !isUsed(stored(image))) continue;
-    // Update only one label. Writing all labels would overwrite the one with the image's origin if the image
-    // has been replaced meanwhile. If an older build of a service has no origin label yet, set that label
-    // instead, so that the image can be deleted later.
+    // Touch the image's record by writing a single label. Writing all labels could overwrite the origin
+    // label, which marks the image as deletable, if the image has been replaced meanwhile. For an older build
+    // of a service that has no origin label yet, write that label, so that the image can be deleted later.
     const [label, value] = isDeletable(image) ? [USED_LABEL, "1"] : [ORIGIN_LABEL, "replaced"];
     const request = {
       image: { name, target, labels: { [label]: value } },

@@ -43,8 +43,8 @@ const MARGIN_BYTES = 32 * MIB;
  */
 const LARGE_SHARE = 0.25;
 /**
- * With at least this much free memory, other programs are not measured, because that requires reading every
- * process's status.
+ * If the machine has at least this much free memory, in bytes, the memory use of programs outside containers
+ * is not measured. Measuring it requires reading the status of every process.
  */
 const PLENTY_BYTES = 1024 * MIB;
 /** Smallest change of the containers' shared memory limit that is applied. */

@@ -41,7 +41,10 @@ export interface ObserverOptions {
   isInformed: () => boolean;
 }
 
-/** Makes observations of applications and workloads from this node's view of the cluster and its records. */
+/**
+ * Collects the current state of applications and workloads for the incident history, from this node's view of
+ * the cluster and its records.
+ */
 export class Observer {
   readonly #options: ObserverOptions;
   /**

@@ -164,8 +164,9 @@ export class NodeLoss {
   }
 
   /**
-   * Declares nodes lost. Before making any change, throws like {@linkcode plan}, and throws `precondition` if
-   * more data would be discarded than the operator agreed to.
+   * Declares nodes lost, and recovers their volumes and workloads. First plans this with {@linkcode plan},
+   * and passes on its errors. Throws `precondition`, without changing anything, if more data would be
+   * discarded than the operator agreed to.
    */
   async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
     const { locks, nodeName, events, registers } = this.#options;

@@ -118,8 +118,8 @@ export class Uploader implements AsyncDisposable {
         };
         await this.#inTime(group, { ...session, work: (late) => read = work(late) });
       });
-      // Wait for the volumes to be read only now, outside the section that admits one application at a time.
-      // This way, slow reading that misses the deadline does not hold up the next application's backup.
+      // Wait for the reading of the volumes only here, after the next application's backup has been allowed
+      // to start. A slow read that misses its deadline then does not hold up that backup.
       await read;
       return {};
     };

@@ -27,7 +27,10 @@ export class Successor implements AsyncDisposable {
     this.#context = context;
   }
 
-  /** Returns the service that the retiring node calls. */
+  /**
+   * Returns the RPC service through which a node that is being removed from the cluster hands its data and
+   * duties over to this node.
+   */
   service(): ServiceImpl<typeof SuccessorService> {
     const { images, cluster: { recordSync, states, members }, storage, log } = this.#context;
     const { volumes, copyFiles, registers, backups: { backups, repositories } } = storage;

@@ -25,7 +25,7 @@ export class HandOvers implements AsyncDisposable {
    * has started.
    */
   #queued?: Promise<void>;
-  /** Resolves once the last replacement is complete. Never rejects. */
+  /** Resolves once the latest replacement of the proxy's TLS listeners is complete. Never rejects. */
   #previous: Promise<void> = Promise.resolve();
   readonly #disposing = new AbortController();
 

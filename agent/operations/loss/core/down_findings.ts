@@ -69,9 +69,9 @@ export function withDown(forecasts: readonly Finding[], down: readonly Finding[]
 }
 
 /**
- * Returns whether the text `causes`, which explains why a service is down, says anything that the existing
- * text `verdict` does not. That is so if it has a cause other than an unreachable node, or if only one of the
- * two is unsure whether the service is down.
+ * Returns whether the text `causes`, which explains why a service is down, adds information to the existing
+ * text `verdict`. It does if it names a cause other than an unreachable node, or if exactly one of the two
+ * texts says "may be down".
  */
 function addsNews(causes: string, verdict: string): boolean {
   return causes.includes("may be down") !== verdict.includes("may be down") ||

@@ -17,7 +17,7 @@ const BLOCK_BYTES = 4_096;
 export interface ReadBackOptions {
   /** The result of the previous check of the repository's files for damage. */
   last: Reading;
-  /** Whether to read all files, even if none is due. */
+  /** Whether to verify all files of the backup repository, including those that are not due for a check. */
   isFull: boolean;
   /** Replaces a file with the parts of it that can still be read. */
   rewrite: (file: FileName, content: ReadableStream<Uint8Array>) => Promise<void>;

@@ -41,9 +41,10 @@ export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): 
   if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
   const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
   const steps = stamp.counter - (end?.counter ?? 0);
-  // `steps` is how far the copy's version counter is ahead of the end of the last mount in the volume's
-  // history. A copy from that mount has diverged if it is more than one step ahead. A copy from a mount that
-  // the history does not list has diverged unless it has that mount's very first version.
+  // Each mount of the volume counts the data's version up. `end` is the version at which a mount ended
+  // according to the volume's history, and `steps` is how far this copy is ahead of it. A copy from that same
+  // mount has diverged if it is more than one step ahead. A copy from an unrecorded mount has diverged unless
+  // it has only that mount's first version, which precedes all writes.
   return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
 }
 

@@ -21,7 +21,8 @@ export function buildahArguments(build: ImageBuild): { args: string[]; notes: No
       args.push(flag);
       continue;
     }
-    // The Compose specification requires builders to ignore the caches that they do not support.
+    // Pass on only the caches that buildah supports. The Compose specification requires builders to ignore
+    // other caches rather than fail.
     const cache = rest.shift()!;
     const repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);

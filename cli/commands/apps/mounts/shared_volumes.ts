@@ -86,8 +86,8 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
       ));
     }
     const bind = { type: "bind", source: join(shared.path, subpath), target, readOnly };
-    // Allow the source to be missing in a migration from Docker, which validates all applications before it
-    // mounts the shared volume at this path.
+    // In a migration from Docker, the shared volume is mounted at this host path only after all applications
+    // have been validated. So allow the path to be missing for now.
     const createSource = sharer.options.fromDocker;
     mounts[mounts.indexOf(mount)] = create(MountSchema, { ...bind, createSource });
   }

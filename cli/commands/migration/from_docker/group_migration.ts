@@ -233,8 +233,8 @@ export function sourceOf(
 ): ProjectSource {
   const { name, containers } = project;
   const [cwd = "/"] = directoriesOf(project);
-  // Use the longest list. A container that a later `up` did not recreate has old labels, which lack files
-  // that were added since.
+  // Each container's labels list the project's Compose files and env files. Use the longest list, because a
+  // container that a later `up` did not recreate lacks the files that were added since.
   const [file, envFile] = ["config_files", "environment_file"].map((key) =>
     containers.map((each) => labelOf(each, `project.${key}`)?.split(",").filter(Boolean) ?? [])
       .reduce((most, paths) => paths.length > most.length ? paths : most, []).map((path) =>

@@ -344,8 +344,8 @@ export class Failover implements RescheduleView {
   #asDependency(id: string): AwaitedReplica | undefined {
     const { instances } = this.#context;
     const best = this.#best(id);
-    // Use the newest generation, because the instance that a failover has replaced can still be listed as
-    // healthy.
+    // Take the live instance with the highest generation (count of starts), because an older instance that a
+    // failover has replaced can still be listed as healthy.
     const [newest] = instances.live(id).toSorted((a, b) => Number(b.state.generation - a.state.generation));
     const state = (best ?? newest)?.state;
     const service = state?.sourceRequest?.replica?.service;

@@ -303,8 +303,8 @@ export class Rescheduler {
     const ranking = view.ranking(id);
     const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
     if (position >= MAX_RESCHEDULERS) return -1;
-    // If the node that evicted the workload ranks above this node, move up one position. That node is still
-    // live, but will not reschedule a workload that it has evicted.
+    // If the workload was evicted by a node that ranks above this node, move this node up one position. The
+    // evicting node is still live and so keeps its rank, but it will not reschedule the workload.
     return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
   }
 
