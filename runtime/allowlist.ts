@@ -213,8 +213,8 @@ export function allowedPath(entry: string): AllowedPath | undefined {
 
 /** Returns the allowlist entry that lets workloads mount a host path. */
 export function pathEntry({ path, access }: AllowedPath): string {
-  // The default suffix `:rw` is omitted, unless the path looks like it has a suffix: a directory named "a:ro"
-  // would be parsed as "a".
+  // Omit the default suffix `:rw`, unless the path itself ends in something like a suffix. Without `:rw`, a
+  // directory named "a:ro" would be read back as "a".
   return access === "rw" && !/:(ro|rw|suid)$/.test(path) ? path : `${path}:${access}`;
 }
 

@@ -242,7 +242,8 @@ async function release(paths: readonly string[]): Promise<void> {
   // If one file cannot be deleted, still delete the other files.
   const failures: unknown[] = [];
   for (const path of paths) await Deno.remove(path).catch((error) => failures.push(error));
-  // Some file systems reuse blocks only after their journal has recorded the deletion.
+  // Sync the directory, because some file systems can reuse the freed blocks only after their journal has
+  // recorded the deletion.
   if (paths.length > 0) await syncDirectory(dirname(paths[0]));
   for (const error of failures) ignoreMissing(error);
 }

@@ -29,7 +29,8 @@ let app: Promise<App> | undefined;
  * HTML, other clients JSON.
  */
 export async function ownResponse(reason: HttpError, accept: string): Promise<OwnResponse> {
-  // Uses a synthetic `Request`, because the client's request may be too malformed to convert.
+  // Pass a synthetic `Request` to the renderer, because the client's own request may be too malformed to
+  // convert to one.
   const request = new Request("http://proxy/", { headers: { accept: accept.slice(0, MAX_ACCEPT_CHARS) } });
   const response = await (await (app ??= createApp())).fetch(request, reason);
   const body = await response.bytes();

@@ -109,7 +109,7 @@ export function groupWith<T>(
 ): Group<T> {
   const all = Array.from(items, (item) => ({ item, own: volumesOf(item), isMember: false }));
   const names = new Set(volumes);
-  // The iteration of a set also visits the names that are added during it.
+  // This loop also visits the volume names that its body adds to the set, so it finds indirect sharing too.
   for (const name of names) {
     for (const each of all) {
       if (each.isMember || !each.own.includes(name)) continue;

@@ -152,7 +152,8 @@ function reaching(flag: string, { except }: { except?: RegExp } = {}): ReadArgum
   return (value, { reaches, inputs }) =>
     textsOf(value).flatMap((text) => {
       if (!except?.test(text)) reaches.add("build", `${flag} ${text}`, value.path);
-      // The builder resolves the paths of SSH keys and local caches against the working directory.
+      // Record the paths of SSH keys and local caches as inputs of the build. Resolve them against the
+      // working directory, as the builder does.
       for (const [, path] of text.matchAll(flag === "--ssh" ? /[=,]([^,]+)/g : /\b(?:src|dest)=([^,"]+)/gi)) {
         const absolute = resolve(path);
         const resolved = realPath(absolute) === absolute

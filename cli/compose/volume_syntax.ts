@@ -12,7 +12,7 @@ export interface VolumeText {
 export function splitVolume(value: Value): VolumeText {
   const text = textOf(value);
   const parts = text.split(":");
-  // Compose ignores a third part that is a path, as it does any unknown option.
+  // In `SOURCE:/path:/other`, drop the third part. Compose treats it as an unknown option, and ignores it.
   if (parts.length === 3 && parts.slice(1).every((part) => part.startsWith("/"))) parts.pop();
   // The last part holds the options, unless it begins with a slash. In that case it is the target path.
   const options = parts.length > 1 && !parts.at(-1)!.startsWith("/") ? parts.pop()!.split(",") : [];

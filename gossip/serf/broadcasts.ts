@@ -27,10 +27,11 @@ const SUBJECT_SENDS = 2;
  */
 export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
 /**
- * A sender still sends a message directly to every member if the cluster is up to this many members larger
- * than {@linkcode MAX_SENT_TO_ALL}. Nodes can disagree slightly on the cluster's size. Without the margin, a
- * receiver could assume that everyone got the message directly, and gossip it too little, although the sender
- * relies on gossip.
+ * Number of members by which the cluster may exceed {@linkcode MAX_SENT_TO_ALL} while a sender still sends
+ * each message directly to all members.
+ *
+ * A receiver gossips a message less if it assumes that all members got it directly. Nodes can disagree
+ * slightly on the cluster's size, and the margin keeps that assumption true anyway.
  */
 const COUNT_MARGIN = 8;
 /**

@@ -151,8 +151,8 @@ export class Members {
     member.statusLTime = intent.ltime;
     if (member.status === MemberStatus.leaving) {
       member.status = MemberStatus.alive;
-      // Emit an update, because listeners may have seen the member as leaving, and would otherwise never
-      // learn that it is alive again.
+      // The member has rejoined while it was leaving. Emit an update, so that listeners which saw it as
+      // leaving learn that it is alive again.
       this.#emit("member-update", member);
     }
     return true;

@@ -93,10 +93,11 @@ export class PushPullState {
   }
 
   /**
-   * Reports whether to apply a member's leave that a peer's state contains. The leave is ignored if the
-   * member is unknown, or is still alive after memberlist has merged that state: the member may have
-   * rejoined, and would never receive the leave in order to refute it. A leave of the local node is always
-   * applied, so that the local node refutes it.
+   * Reports whether to believe a peer's full state when it says that a member has left.
+   *
+   * It is not believed if the member is unknown, or if memberlist still considers the member alive. Such a
+   * member may have rejoined, and would never hear the claim in order to refute it. A claim about the local
+   * node is always applied, so that this node refutes it.
    */
   #acceptsLeave(name: string): boolean {
     const { members, selfName } = this.#options;

@@ -18,7 +18,7 @@ export interface SnapshotClocks {
   query: number;
 }
 
-/** State restored from a snapshot. */
+/** The members and Lamport clocks that were read from a Serf snapshot file after a restart. */
 export interface Replay {
   /** Alive members: name to `host:port`. */
   alive: Map<string, string>;

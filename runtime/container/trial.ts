@@ -45,7 +45,7 @@ export async function runTrial(engine: EngineContext, signal: AbortSignal): Prom
     await removeContainer(context, TRIAL_ID, { graceMs: 0 });
     await io.removeLogs(({ id }) => id === TRIAL_ID);
   };
-  await remove(); // a killed agent may have left a test container
+  await remove(); // first remove any test container that a killed agent has left behind
   await createLease(context, { leaseId, signal });
   try {
     await createEmptyLayer(context, { chainId, leaseId });

@@ -75,7 +75,8 @@ export class IoBench implements AsyncDisposable {
       key: id,
       labels: { "containerd.io/gc.root": "test" },
     });
-    // A snapshot without a parent is a plain directory.
+    // Write the container's files directly into the snapshot, which is a plain directory because it has no
+    // parent.
     await fillRootfs(mounts[0].source);
     await this.client.containers.create({
       container: {

@@ -16,7 +16,7 @@ export const FORMATS = {
 /** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;
 
-/** The oldest versions that this build reads. */
+/** The oldest version of each data format and protocol that this build can read. */
 export const OLDEST_FORMATS: Formats = { data: 3, offsite: 2, contexts: 1, protocol: 4 };
 
 /** The inclusive range of versions of a format that a build can read. */

@@ -162,7 +162,10 @@ export class ManagedDirectoryStore {
     return file;
   }
 
-  /** Like {@linkcode lock}, but returns undefined instead of waiting. */
+  /**
+   * Locks a managed directory without waiting. Returns undefined if the lock is already held. See {@linkcode
+   * lock}.
+   */
   async tryLock(id: string): Promise<Disposable | undefined> {
     const file = await this.#openLock(id);
     if (await file.tryLock(true)) return file;

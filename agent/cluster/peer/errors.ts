@@ -35,7 +35,8 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     const cause = signal.reason ?? error;
     return new RuntimeError("canceled", `Cannot ${verb} on node "${node}": canceled`, { cause });
   }
-  // Errors thrown by the other agent start with "Cannot" and name the failed action.
+  // Whether the other node's agent produced this error, as opposed to the connection. The agent's messages
+  // start with "Cannot" and already name the failed action.
   const isTheirs = failure.rawMessage.startsWith("Cannot ");
   if (isConnectionLoss(failure) || failure.code === Code.Unavailable && !isTheirs) {
     return unreachable(node, connectionReason(failure), { cause: error });

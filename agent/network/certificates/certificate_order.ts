@@ -182,7 +182,8 @@ export class CertificateOrder {
       return await this.#replicate();
     }
     const change = { program, domain: this.#name.replace(/^\*\./, ""), keyAuthorization };
-    // Does not use `signal`, so that the DNS record is removed even if the order has timed out.
+    // Remove the challenge's DNS record afterwards. Do not pass `signal` to that call, so that it runs even
+    // if the order has timed out.
     stack.defer(async () => {
       await changeDns("cleanup", change).catch((error) => {
         log.warn("cannot remove the DNS record of an ACME challenge", {

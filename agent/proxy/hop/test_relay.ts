@@ -72,7 +72,7 @@ export class TestRelay implements AsyncDisposable {
         await writeAll(to, buffer.subarray(0, count));
       }
     } catch {
-      // Closed by a node or the test.
+      // Ignore the error, which means that a node or the test has closed the connection.
     }
     closeQuietly(from);
     closeQuietly(to);

@@ -168,8 +168,8 @@ function stats(c: Context, options: DockerApiOptions & { container: Container })
     isWanted: options.isGranted,
     async *read(signal) {
       const find = () => options.watch.current().get(options.container.id);
-      // Skip the first sample for a single response, because computing the CPU load needs two. A client that
-      // asks for "one-shot" gets the first sample at once.
+      // If the client wants a single response, send the second sample, because computing the CPU load needs
+      // two. With the parameter "one-shot", send the first sample at once.
       let isSkipped = !isStream && !isSet(c, "one-shot");
       for await (const each of statsStream({ find, measure: (id) => options.measure(id, signal), signal })) {
         if (!isSkipped) yield jsonLine(each);

@@ -88,7 +88,7 @@ function clientOptions(
     async measure(workloadId, signal) {
       const read = async (ids: string[]) =>
         await stats.read(create(ReadStatsRequestSchema, { ids }), contextOf(signal));
-      // An error means that the workload was removed a moment ago.
+      // Report zero counters if reading the statistics fails, which happens if the workload was just removed.
       const response = workloadId === undefined ? undefined : await read([workloadId]).catch(() => undefined);
       return { ...create(WorkloadStatsSchema, response?.workloads?.at(0)), atMs: Date.now() };
     },

@@ -296,7 +296,8 @@ export class ClusterMoves {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
     const involved = new Set([nodeId]);
-    // Clear `node`, because the request may be bound to the old node.
+    // Clear the request's `node` field, which could otherwise bind the workload to the node that it is
+    // leaving.
     const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
       id,
       generation: generation + 1,

@@ -77,7 +77,8 @@ function rangesOf(ports: readonly number[]): Pick<HostPorts, "hostPort" | "count
 
 function apiPort({ host, port }: HostPort): AgentPorts {
   const address = host === "localhost" ? "127.0.0.1" : canonicalAddress(host);
-  // A host name other than localhost could resolve to any address, so reserve the port on all of them.
+  // If the API listens on a host name other than localhost, reserve its port on all addresses, because that
+  // name could resolve to any of them.
   const hostAddress = isIP(address) && !isAnyAddress(address) ? address : undefined;
   return { protocol: "tcp", hostAddress, hostPort: port, count: 1, purpose: "its API", isForNodes: false };
 }

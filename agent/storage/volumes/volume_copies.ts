@@ -332,8 +332,8 @@ export class VolumeCopies implements AsyncDisposable {
     await this.lock.run(name, async () => {
       const still = await this.#checkOutdated(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
-      // Delete the directory instead of setting it aside if it has nothing worth keeping. A mirrored volume's
-      // data is in a disk image that is stored elsewhere.
+      // Set the outdated directory aside, unless it has nothing worth keeping. That is the case for a
+      // provisional volume, and for a mirrored volume, whose data is in a disk image elsewhere.
       if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
       else await this.setAside(still.volume, still.reason);
     }, options);

@@ -253,7 +253,7 @@ export interface AgentSettings extends DataDisk {
   subnet: string;
   /** Port of gossip and of calls between nodes. */
   clusterPort: number;
-  /** Address of the API. */
+  /** Listen address of the agent's gRPC API. */
   grpcBindAddr: string;
   /** Value of `--token`. */
   token?: string;

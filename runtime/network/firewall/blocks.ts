@@ -153,7 +153,8 @@ function managerOf(
     return { manager: "firewalld", zone: zones.size === 1 ? [...zones][0] : "" };
   }
   if (tool !== "nft") {
-    // Check for rules, because a disabled ufw leaves its empty chains in place.
+    // Count ufw as active only if its chains contain rules, because a disabled ufw leaves empty chains in
+    // place.
     const isActive = rules.entries().some(([chain, { length }]) =>
       /^ufw6?-before-/.test(chain) && length > 0
     );

@@ -22,7 +22,8 @@ export function AppLog(
     onChoose: (choice: LogChoice) => void;
   },
 ) {
-  // An incident can name a service that has been removed since.
+  // Also list the selected service. It may have been selected through an incident, and have been removed from
+  // the application since.
   const services = [...new Set([...app.services.map(({ name }) => name), service])].filter(Boolean);
   return (
     <LogView cluster={cluster} name={service === "" ? app.name : `${app.name}/${service}`} untilMs={untilMs}>

@@ -228,7 +228,8 @@ export class MuxStream implements Conn {
     for (let at = sent; at < bytes.length;) {
       const count = this.#send(bytes.subarray(at));
       at += count;
-      // Let other waiting streams write first.
+      // Yield between parts, so that other streams get a turn to write. If nothing could be sent, wait for
+      // free space in the send window or buffer.
       if (at < bytes.length) await (count > 0 ? undefined : this.#changedOrDrained());
       if (this.#failure) throw this.#failure;
     }

@@ -67,7 +67,10 @@ export interface ChangeOptions extends OnBehalf {
   scope?: Scope;
   /** Set if the deployment migrates a project from Docker and takes over the containers' data and ports. */
   takeOver?: TakeOver;
-  /** See the field of the same name in the protobuf message `DeployRequest`. */
+  /**
+   * Sources of bind mounts that the client will allow or create before it deploys. A dry run does not check
+   * that they exist. See `DeployRequest.pending_paths`.
+   */
   pendingPaths?: readonly string[];
   /**
    * Grants, such as "host-network", that the client will give the application before it deploys. A dry run

@@ -23,7 +23,10 @@ export type DockerShares = (
   io: Io,
 ) => Promise<{ name: string; options: DriverOptions }[]>;
 
-/** `dockerShares` is absent on a machine without Docker. */
+/**
+ * The parts of a deployment that are needed to find its external network shares. `dockerShares` is absent on
+ * a machine without Docker.
+ */
 type Command = Pick<Deployment, "project" | "known" | "action" | "api" | "io"> & {
   dockerShares?: DockerShares;
 };

@@ -23,6 +23,6 @@ function storedOptions(name: string, io: Io): DriverOptions {
     const stored = JSON.parse(io.readTextFile(`${dataRoot(io)}/volumes/${name}/opts.json`));
     return { type: stored.MountType, device: stored.MountDevice, o: stored.MountOpts };
   } catch {
-    return {}; // only a volume with driver options has this file
+    return {}; // opts.json exists only for a volume that has driver options
   }
 }

@@ -158,7 +158,8 @@ async function stopContainers(
   }
   await stopProject(containers, { services, engine, journal, signal });
   await blockDuringMove(name, { engine, journal });
-  // Compare by name, because Compose may have recreated a container with a new id.
+  // Check that nothing has started the stopped containers again. Compare by name, because Compose may have
+  // recreated a container with a new id.
   const names = containers.map(nameOf);
   const revived = (await engine.containers()).find((each) =>
     each.State.Running && names.includes(nameOf(each))

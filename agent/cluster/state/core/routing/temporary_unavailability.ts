@@ -113,8 +113,8 @@ export class TemporaryUnavailability {
   }
 
   /**
-   * Marks all services that may be temporarily unavailable for re-evaluation. Called after a change of a
-   * rollout, or of the preconditions for a failover.
+   * Schedules a new evaluation of all services that may be temporarily unavailable. Called when a rollout
+   * changes, or when a failover becomes possible or impossible.
    */
   reconsider(): void {
     for (const service of [...this.#deadlines.keys(), ...this.#unknown]) this.#touched.add(service);
