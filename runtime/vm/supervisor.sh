@@ -1,17 +1,18 @@
 #!/bin/bash
-# Stands in for a process of the guest, in the VMM's container: its streams, signals and exit code are those of that process.
+# Runs in the VMM's container as a proxy for one process of the guest. It forwards that process's streams, signals and exit code.
 #
 #   supervisor.sh main            PID 1. Boots the guest, and runs the container's first process.
-#   supervisor.sh NAME [group]    runs another process. If this script is killed, so is the process, or its group.
+#   supervisor.sh NAME [group]    runs another process. Killing this script kills the process, or with `group` its process group.
 #
-# ssh carries the streams; guest/control.sh answers all else. The agent creates the files in /state, and reads these:
+# The streams go over ssh, and guest/control.sh handles all other requests. The agent creates the files in /state, and reads these:
 #
 #   NAME.start    "started", or "failed REASON"
 #   usage         the guest's last answer to the command `usage`
 #   console       the last lines of the guest's console and of the VMM
 #   suspension    see suspend.sh
 #
-# SIGKILL would end the VMM with what the guest has yet to write. The agent instead writes to the file `kill`, and sends another signal.
+# SIGKILL would stop the VMM before the guest has written its cached data. To kill a workload, the agent therefore writes to the file
+# `kill`, and sends this script a signal that it can catch.
 #
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
 # shellcheck disable=SC2154 # the agent writes /state/settings
