@@ -1,5 +1,5 @@
 /**
- * Options for checking small files that were copied into seeded volumes. Most small files mounted without
+ * Checks the small files that were copied into seeded volumes. Most small files mounted without
  * `:ro` are settings that no service writes. Until a service writes such a file, each deploy replaces it.
  */
 

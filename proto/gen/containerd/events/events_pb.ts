@@ -17,7 +17,7 @@ export const file_containerd_events_events: GenFile = /*@__PURE__*/
   fileDesc("Ch5jb250YWluZXJkL2V2ZW50cy9ldmVudHMucHJvdG8SEWNvbnRhaW5lcmQuZXZlbnRzIj8KClRhc2tDcmVhdGUSFAoMY29udGFpbmVyX2lkGAEgASgJEg4KBmJ1bmRsZRgCIAEoCRILCgNwaWQYBiABKA0iLgoJVGFza1N0YXJ0EhQKDGNvbnRhaW5lcl9pZBgBIAEoCRILCgNwaWQYAiABKA0ifwoKVGFza0RlbGV0ZRIUCgxjb250YWluZXJfaWQYASABKAkSCwoDcGlkGAIgASgNEhMKC2V4aXRfc3RhdHVzGAMgASgNEi0KCWV4aXRlZF9hdBgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASCgoCaWQYBSABKAkifQoIVGFza0V4aXQSFAoMY29udGFpbmVyX2lkGAEgASgJEgoKAmlkGAIgASgJEgsKA3BpZBgDIAEoDRITCgtleGl0X3N0YXR1cxgEIAEoDRItCglleGl0ZWRfYXQYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIh8KB1Rhc2tPT00SFAoMY29udGFpbmVyX2lkGAEgASgJIjYKDVRhc2tFeGVjQWRkZWQSFAoMY29udGFpbmVyX2lkGAEgASgJEg8KB2V4ZWNfaWQYAiABKAkiRQoPVGFza0V4ZWNTdGFydGVkEhQKDGNvbnRhaW5lcl9pZBgBIAEoCRIPCgdleGVjX2lkGAIgASgJEgsKA3BpZBgDIAEoDSIiCgpUYXNrUGF1c2VkEhQKDGNvbnRhaW5lcl9pZBgBIAEoCSIjCgtUYXNrUmVzdW1lZBIUCgxjb250YWluZXJfaWQYASABKAkiqQEKD0NvbnRhaW5lckNyZWF0ZRIKCgJpZBgBIAEoCRINCgVpbWFnZRgCIAEoCRI7CgdydW50aW1lGAMgASgLMiouY29udGFpbmVyZC5ldmVudHMuQ29udGFpbmVyQ3JlYXRlLlJ1bnRpbWUaPgoHUnVudGltZRIMCgRuYW1lGAEgASgJEiUKB29wdGlvbnMYAiABKAsyFC5nb29nbGUucHJvdG9idWYuQW55IrEBCg9Db250YWluZXJVcGRhdGUSCgoCaWQYASABKAkSDQoFaW1hZ2UYAiABKAkSPgoGbGFiZWxzGAMgAygLMi4uY29udGFpbmVyZC5ldmVudHMuQ29udGFpbmVyVXBkYXRlLkxhYmVsc0VudHJ5EhQKDHNuYXBzaG90X2tleRgEIAEoCRotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIh0KD0NvbnRhaW5lckRlbGV0ZRIKCgJpZBgBIAEoCWIGcHJvdG8z", [file_google_protobuf_any, file_google_protobuf_timestamp]);
 
 /**
- * Topic /tasks/create.
+ * The event that containerd publishes under the topic /tasks/create when a task has been created.
  *
  * @generated from message containerd.events.TaskCreate
  */
@@ -46,7 +46,7 @@ export const TaskCreateSchema: GenMessage<TaskCreate> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 0);
 
 /**
- * Topic /tasks/start.
+ * The event that containerd publishes under the topic /tasks/start when a task has started.
  *
  * @generated from message containerd.events.TaskStart
  */
@@ -70,7 +70,7 @@ export const TaskStartSchema: GenMessage<TaskStart> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 1);
 
 /**
- * Topic /tasks/delete.
+ * Event that containerd publishes on the topic /tasks/delete when a task or exec process is deleted.
  *
  * @generated from message containerd.events.TaskDelete
  */
@@ -222,7 +222,7 @@ export const TaskExecStartedSchema: GenMessage<TaskExecStarted> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 6);
 
 /**
- * Topic /tasks/paused.
+ * Event that containerd publishes on the topic /tasks/paused when a container's task is paused.
  *
  * @generated from message containerd.events.TaskPaused
  */
@@ -260,7 +260,7 @@ export const TaskResumedSchema: GenMessage<TaskResumed> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 8);
 
 /**
- * Topic /containers/create.
+ * The event that containerd publishes under the topic /containers/create when a container was created.
  *
  * @generated from message containerd.events.ContainerCreate
  */
@@ -311,7 +311,8 @@ export const ContainerCreate_RuntimeSchema: GenMessage<ContainerCreate_Runtime> 
   messageDesc(file_containerd_events_events, 9, 0);
 
 /**
- * Topic /containers/update.
+ * The event that containerd publishes under the topic /containers/update when a container's record has
+ * changed.
  *
  * @generated from message containerd.events.ContainerUpdate
  */

@@ -19,7 +19,8 @@ export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
  */
 export type Trouble = Message<"hypercore.v1.Trouble"> & {
   /**
-   * This field and the next five mean the same as in the message Finding.
+   * The kind of problem. This field and the next five have the same meaning as in the message Finding, a
+   * result of `hypercore check`.
    *
    * @generated from field: string topic = 1;
    */
@@ -135,7 +136,7 @@ export type WebhookStatus = Message<"hypercore.v1.WebhookStatus"> & {
   sender: string;
 
   /**
-   * Why the latest message was not delivered; empty if it was.
+   * Why the latest message was not delivered; empty if it was delivered.
    *
    * @generated from field: string problem = 3;
    */

@@ -127,14 +127,16 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   excluded: string[];
 
   /**
-   * Stores Application.wants_copies. Only agents set this field and the following ones.
+   * Whether the application was deployed with `--no-in-place`, so that its services use copies of the
+   * project's paths. Only agents, not clients, set this field and the following ones.
    *
    * @generated from field: bool wants_copies = 40;
    */
   wantsCopies: boolean;
 
   /**
-   * Absent unless the application has bind mounts of its project's paths.
+   * The application's home node and its project directory there. Absent unless the application has bind
+   * mounts of the project's paths.
    *
    * @generated from field: hypercore.v1.ProjectHome home = 30;
    */
@@ -190,8 +192,8 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   mounts: GuardedMount[];
 
   /**
-   * Id of the seeding of volumes that BeginCopy has started. Cleared once the seeding is completed or
-   * canceled.
+   * Id of the operation that copies initial data into the application's volumes, as started by BeginCopy.
+   * Cleared once that operation is completed or canceled.
    *
    * @generated from field: string copy_id = 7;
    */
@@ -218,8 +220,8 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   isFromDocker: boolean;
 
   /**
-   * The new values that a deployment applies when it completes the seeding of volumes. Set only while that
-   * deployment is being stored.
+   * The values that replace parts of this record once a deployment has finished filling its volumes with
+   * initial data. Set only while that deployment is being stored.
    *
    * @generated from field: hypercore.v1.PendingFolders pending = 71;
    */
@@ -421,7 +423,7 @@ export type ReservePathsRequest = Message<"hypercore.v1.ReservePathsRequest"> & 
   application: string;
 
   /**
-   * True to reserve the paths, false to release the reservation.
+   * True to mark the application as having host paths that root has allowed, false to remove that mark.
    *
    * @generated from field: bool is_reserved = 2;
    */
@@ -513,7 +515,8 @@ export const GetTranslatedRoutesRequestSchema: GenMessage<GetTranslatedRoutesReq
  */
 export type TranslatedRoutes = Message<"hypercore.v1.TranslatedRoutes"> & {
   /**
-   * The services with domains or routes that version 0.4.0 has deployed. If empty, so are the other fields.
+   * The services for which version 0.4.0 has deployed domains or routes. If this list is empty, the other
+   * fields of this message are empty too.
    *
    * @generated from field: repeated hypercore.v1.TranslatedService services = 1;
    */
@@ -564,7 +567,8 @@ export type TranslatedService = Message<"hypercore.v1.TranslatedService"> & {
   port: number;
 
   /**
-   * Whether the image may override `port`, and no replica exists that would show it.
+   * Whether `port` is only assumed. The image may specify another port, which is unknown as long as the
+   * service has no replica.
    *
    * @generated from field: bool is_port_assumed = 3;
    */
@@ -576,7 +580,7 @@ export type TranslatedService = Message<"hypercore.v1.TranslatedService"> & {
   sticky: boolean;
 
   /**
-   * Set only if `routes` is empty.
+   * The service's domains. Set only if it has no `routes`.
    *
    * @generated from field: repeated string domains = 5;
    */
@@ -845,8 +849,8 @@ export type Service = Message<"hypercore.v1.Service"> & {
   externalVolumes: string[];
 
   /**
-   * Set in revisions: the backup policy that the service itself declared. `template` has the effective
-   * policy.
+   * The backup policy that the service itself declared. The field `template` has the policy that actually
+   * applies. Set only in the revisions that a deployment stores.
    *
    * @generated from field: cluster.services.api.BackupPolicy declared_backup = 9;
    */
@@ -860,8 +864,8 @@ export type Service = Message<"hypercore.v1.Service"> & {
   isGlobal: boolean;
 
   /**
-   * Set in revisions by a deployment: the number of volume copies that the service itself declared. The field
-   * `template` has the number that actually applies.
+   * The number of volume copies that the service itself declared. The field `template` has the number that
+   * actually applies. Set only in the revisions that a deployment stores.
    *
    * @generated from field: optional uint32 declared_copies = 43;
    */
@@ -933,7 +937,7 @@ export type Merge = Message<"hypercore.v1.Merge"> & {
   removesOrphans: boolean;
 
   /**
-   * Omits the warning about orphans.
+   * Whether to suppress the warning about orphans (deployed services that are not in the Compose files).
    *
    * @generated from field: bool ignores_orphans = 3;
    */
@@ -1045,7 +1049,7 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   application?: Application | undefined;
 
   /**
-   * Only reports the changes.
+   * Whether to only report what the deployment would change, without changing anything.
    *
    * @generated from field: bool dry_run = 2;
    */
@@ -2023,7 +2027,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
   keptAs: string;
 
   /**
-   * Whether the volume had been deleted.
+   * Whether the volume had been deleted, so that the restore has created it again.
    *
    * @generated from field: bool is_recreated = 4;
    */
@@ -2121,14 +2125,14 @@ export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
  */
 export type RolloutResult = Message<"hypercore.v1.RolloutResult"> & {
   /**
-   * Absent if the request was refused, and for a restart.
+   * The changes that the call has planned. Absent if the request was refused, and if the call is a restart.
    *
    * @generated from field: hypercore.v1.Plan plan = 1;
    */
   plan?: Plan | undefined;
 
   /**
-   * Absent for a dry run, and if the call has ended before the rollout.
+   * The result of the rollout. Absent for a dry run, and if the call ended before the rollout began.
    *
    * @generated from field: hypercore.v1.RolloutOutcome outcome = 2;
    */
@@ -2355,7 +2359,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
   unregisteredDomain: string;
 
   /**
-   * After a removal: all volumes of the application.
+   * Set if the application was removed: all of its volumes, each with whether it was deleted or kept.
    *
    * @generated from field: repeated cluster.services.api.VolumeOutcome volumes = 5;
    */
@@ -2597,7 +2601,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
   createdBy: string;
 
   /**
-   * Such as "deploy" or "rollback to 3".
+   * The action that created the revision, such as "deploy" or "rollback to 3".
    *
    * @generated from field: string cause = 4;
    */
@@ -2637,7 +2641,7 @@ export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
  */
 export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
   /**
-   * Key of the desired revision below "app-revision/NAME/".
+   * Identifies the desired revision, which is stored in the record "app-revision/NAME/" followed by this key.
    *
    * @generated from field: string revision = 1;
    */
@@ -3130,7 +3134,7 @@ export const AppHostnamesSchema: GenMessage<AppHostnames> = /*@__PURE__*/
  */
 export type AppImages = Message<"hypercore.v1.AppImages"> & {
   /**
-   * Most recently changed first.
+   * The known version of each image tag. The most recently changed entry comes first.
    *
    * @generated from field: repeated hypercore.v1.ImageVersion versions = 1;
    */

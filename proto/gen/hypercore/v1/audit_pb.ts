@@ -142,8 +142,8 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   count: number;
 
   /**
-   * Proof that the node itself gave this command to a workload. Consists of the time (milliseconds since the
-   * epoch), the workload's generation, and the node's signature. See docs/reference/proofs.md.
+   * Signature with which this node attests that it issued the logged command to a workload. Also contains the
+   * time (milliseconds since the epoch) and the workload's generation. See docs/reference/proofs.md.
    *
    * @generated from field: string signed = 10;
    */

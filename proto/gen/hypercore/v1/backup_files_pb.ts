@@ -164,7 +164,8 @@ export const ListBackupFilesResponseSchema: GenMessage<ListBackupFilesResponse> 
   messageDesc(file_hypercore_v1_backup_files, 3);
 
 /**
- * The first message describes the archive, and the others have only data.
+ * One message of a stream that returns files from a backup as an archive. The first message describes the
+ * archive, and the others have only `data`.
  *
  * @generated from message hypercore.v1.ReadBackupFilesResponse
  */

@@ -186,7 +186,7 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
   repository: string;
 
   /**
-   * Oldest first.
+   * The complete backups in the repository, oldest first.
    *
    * @generated from field: repeated hypercore.v1.Backup backups = 2;
    */
@@ -208,8 +208,8 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
   lost: Backup[];
 
   /**
-   * Scrub state on this node. It is not copied when the repository is mirrored to another node. Absent if the
-   * repository has no catalog.
+   * Progress and results of this node's checks of the repository for damage. Not copied when the repository
+   * is mirrored to another node. Absent if the repository has no catalog.
    *
    * @generated from field: hypercore.v1.Reading reading = 5;
    */
@@ -238,8 +238,9 @@ export const BackupCatalogSchema: GenMessage<BackupCatalog> = /*@__PURE__*/
  */
 export type Reading = Message<"hypercore.v1.Reading"> & {
   /**
-   * A repository is scrubbed in numbered parts. This is the part that was scrubbed last, or zero if none was.
-   * The next field is the time of that scrub, or else the time at which the catalog was created.
+   * A backup repository is verified (scrubbed) in numbered parts. `read_part` is the part that was scrubbed
+   * last, or zero if none was. `read_at_ms` is the time of that scrub, or the time at which the catalog was
+   * created if there was no scrub yet.
    *
    * @generated from field: uint32 read_part = 1;
    */
@@ -303,7 +304,8 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   target: string;
 
   /**
-   * Ids of all volumes in this backup's restore point. The backups of these volumes have the same time.
+   * Ids of all volumes that were backed up together with this one, as one restore point. Their backups all
+   * have the same time.
    *
    * @generated from field: repeated string volumes = 5;
    */
@@ -318,7 +320,8 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   mount: string;
 
   /**
-   * Key in BackupCatalog.contexts. Empty if a node with version 0.4.0 made the backup, or has rewritten the catalog since.
+   * Key of this backup's metadata in BackupCatalog.contexts. Empty if a node with version 0.4.0 made the
+   * backup, or has rewritten the catalog since.
    *
    * @generated from field: string context = 7;
    */
@@ -456,7 +459,8 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
   removed: string[];
 
   /**
-   * New value for BackupCatalog.pruned_at_ms; zero for no change.
+   * New value for BackupCatalog.pruned_at_ms, the time at which unused data was last removed. Zero leaves it
+   * unchanged.
    *
    * @generated from field: int64 pruned_at_ms = 4;
    */
@@ -483,7 +487,8 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
   isSuspect: boolean;
 
   /**
-   * The context of the backup in `added`. The catalog stores it under the key `added.context`.
+   * Metadata of the backup in `added`, such as where the volume was and what used it. The catalog stores it
+   * under the key `added.context`.
    *
    * @generated from field: hypercore.v1.BackupContext context = 8;
    */
@@ -560,7 +565,7 @@ export const ReadBackResponseSchema: GenMessage<ReadBackResponse> = /*@__PURE__*
  */
 export type RepositoryFile = Message<"hypercore.v1.RepositoryFile"> & {
   /**
-   * "config", "data", "index", "keys", "locks" or "snapshots".
+   * Kind of file in the restic repository: "config", "data", "index", "keys", "locks" or "snapshots".
    *
    * @generated from field: string type = 1;
    */
@@ -971,8 +976,8 @@ export const RepositoryService: GenService<{
     output: typeof ChangeCatalogResponseSchema;
   },
   /**
-   * Scrubs a repository: verifies the files that are due for a check on the callee's disk, and records the
-   * result in the catalog.
+   * Checks a backup repository on the called node for damage: reads the files that are due for verification,
+   * and records the result in the repository's catalog of backups.
    *
    * @generated from rpc hypercore.v1.RepositoryService.ReadBack
    */

@@ -141,14 +141,15 @@ export type ListBeaconsResponse = Message<"hypercore.v1.ListBeaconsResponse"> & 
   beacons: BeaconView[];
 
   /**
-   * "standalone", "connected" or "disconnected".
+   * State of this node's connection to the beacon registry: "connected", "disconnected", or "standalone" if
+   * it uses no registry.
    *
    * @generated from field: string registry = 2;
    */
   registry: string;
 
   /**
-   * Reason if it is disconnected.
+   * Why the node is disconnected from the beacon registry, if it is.
    *
    * @generated from field: string registry_reason = 3;
    */
@@ -163,7 +164,8 @@ export const ListBeaconsResponseSchema: GenMessage<ListBeaconsResponse> = /*@__P
   messageDesc(file_hypercore_v1_beacon, 3);
 
 /**
- * A node's beacon, with this node's measurements.
+ * A node's beacon (its signed status summary), together with what the called node has measured about that
+ * node.
  *
  * @generated from message hypercore.v1.BeaconView
  */
@@ -238,7 +240,7 @@ export type BeaconView = Message<"hypercore.v1.BeaconView"> & {
   ownWeight: number;
 
   /**
-   * Number of other nodes whose observations are included.
+   * Number of other nodes whose ratings of the node went into `reputation`.
    *
    * @generated from field: uint32 observers = 13;
    */

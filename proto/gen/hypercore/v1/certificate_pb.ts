@@ -133,7 +133,8 @@ export type DomainStatus = Message<"hypercore.v1.DomainStatus"> & {
   problem: string;
 
   /**
-   * Time of the next attempt after a failure, milliseconds since the epoch; zero if there was none.
+   * When the certificate will be ordered again after a failed order, in milliseconds since the epoch. Zero if
+   * no order has failed.
    *
    * @generated from field: int64 next_attempt_ms = 7;
    */
@@ -209,8 +210,8 @@ export type ReplaceAccountKeyResponse = Message<"hypercore.v1.ReplaceAccountKeyR
   account: string;
 
   /**
-   * Why the authority rejected the old key, in which case a new account was created. Empty if the old key was
-   * accepted.
+   * Why the certificate authority rejected the old account key, in which case a new account was created.
+   * Empty if the old key was accepted.
    *
    * @generated from field: string refusal = 2;
    */
@@ -297,7 +298,7 @@ export const DomainCertificateRecordSchema: GenMessage<DomainCertificateRecord> 
  */
 export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecord"> & {
   /**
-   * Id of the account, as in acme-account/ID.
+   * Id of the ACME account that placed the order. The account is stored in the record acme-account/ID.
    *
    * @generated from field: string account = 1;
    */
@@ -325,7 +326,8 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   challenges: { [key: string]: string };
 
   /**
-   * Consecutive failures of the same kind; see agent/network/certificates/certificate_orders.ts.
+   * Number of consecutive attempts to get the certificate that have failed with `failure_kind`. See
+   * agent/network/certificates/certificate_orders.ts.
    *
    * @generated from field: uint32 failures = 5;
    */
@@ -337,14 +339,14 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   failureKind: string;
 
   /**
-   * Why the last attempt failed, or what prevents an attempt.
+   * Why the last attempt to get the certificate failed, or what prevents an attempt.
    *
    * @generated from field: string problem = 7;
    */
   problem: string;
 
   /**
-   * Time of the next attempt, in milliseconds since the epoch.
+   * When the certificate will be ordered again, in milliseconds since the epoch.
    *
    * @generated from field: int64 next_attempt_ms = 8;
    */

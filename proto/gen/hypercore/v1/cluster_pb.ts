@@ -154,7 +154,8 @@ export type EntryRole = Message<"hypercore.v1.EntryRole"> & {
   isHolder: boolean;
 
   /**
-   * Why the member cannot take this ingress role; empty if it can.
+   * Why the node cannot direct outside clients to itself in this way, for example with a floating address;
+   * empty if it can.
    *
    * @generated from field: string problem = 3;
    */
@@ -777,7 +778,7 @@ export type ExposedSecret = Message<"hypercore.v1.ExposedSecret"> & {
   subject: string;
 
   /**
-   * How to replace the exposed secret.
+   * Instructions for the operator on how to replace the exposed secret.
    *
    * @generated from field: string remedy = 2;
    */
@@ -1046,8 +1047,8 @@ export type DrainRequest = Message<"hypercore.v1.DrainRequest"> & {
   node: string;
 
   /**
-   * How long a workload without a health check must run on its new node for the move to succeed, in
-   * milliseconds. See MoveRequest.
+   * How long a workload without a health check must run on its new node before its move counts as successful,
+   * in milliseconds.
    *
    * @generated from field: optional uint32 min_uptime_ms = 2;
    */

@@ -43,7 +43,7 @@ export type ProbeTargets = Message<"hypercore.v1.ProbeTargets"> & {
   address: string;
 
   /**
-   * Why `address` is empty.
+   * Why the node has no test network, if `address` is empty.
    *
    * @generated from field: string omission = 3;
    */
@@ -125,7 +125,7 @@ export type ProbeResult = Message<"hypercore.v1.ProbeResult"> & {
   nodeId: string;
 
   /**
-   * "tcp" or "udp", and the port.
+   * Protocol of the probe, "tcp" or "udp". The next field is the probed port.
    *
    * @generated from field: string protocol = 3;
    */
@@ -173,7 +173,7 @@ export type ReadFirewallRequest = Message<"hypercore.v1.ReadFirewallRequest"> & 
   published: ClientPorts[];
 
   /**
-   * Whether to save time by not reading the address sets that firewall rules refer to.
+   * If set, saves time by not reading the address sets that firewall rules refer to.
    *
    * @generated from field: bool is_quick = 3;
    */
@@ -188,7 +188,7 @@ export const ReadFirewallRequestSchema: GenMessage<ReadFirewallRequest> = /*@__P
   messageDesc(file_hypercore_v1_connectivity, 5);
 
 /**
- * The ports from port to last_port.
+ * A range of published ports, from `port` to `last_port`, to which clients connect.
  *
  * @generated from message hypercore.v1.ClientPorts
  */
@@ -283,7 +283,7 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   certainty: string;
 
   /**
-   * "nft", "iptables-nft" or "iptables-legacy".
+   * The firewall tool that installed the chain: "nft", "iptables-nft" or "iptables-legacy".
    *
    * @generated from field: string tool = 7;
    */

@@ -115,9 +115,9 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Whether to also wait for the inspection of the old directories, which the conversion to volumes has left
-   * behind. The inspection ends once shells can no longer use them, and lists the files that were edited
-   * there after the copy. That requires a scan of all files.
+   * Whether to also wait for the report of files that were edited in an old directory after its content was
+   * copied into a volume. The report is made once shells can no longer use the old directories, and requires
+   * a scan of all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */

@@ -405,7 +405,8 @@ export type NodeView = Message<"hypercore.v1.NodeView"> & {
   agentVersion: string;
 
   /**
-   * Capacity, and what is allocated to workloads.
+   * The node's CPU capacity, in thousandths of a CPU. The next fields are the CPU allocated to workloads, and
+   * the same two values for memory.
    *
    * @generated from field: uint32 milli_cpus = 8;
    */

@@ -183,14 +183,14 @@ export const IncidentSchema: GenMessage<Incident> = /*@__PURE__*/
  */
 export type Downtime = Message<"hypercore.v1.Downtime"> & {
   /**
-   * The services to which `text` applies, or the name of a workload.
+   * The services that were down for the time given in `text`, or the name of a standalone workload.
    *
    * @generated from field: repeated string services = 1;
    */
   services: string[];
 
   /**
-   * Such as "down for up to 14 s".
+   * Description of the downtime, such as "down for up to 14 s".
    *
    * @generated from field: string text = 2;
    */
@@ -326,7 +326,8 @@ export const FillGapsResponseSchema: GenMessage<FillGapsResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_history, 7);
 
 /**
- * A period with constant visibility, which lasts until the next period in the list begins.
+ * A period in which a node could observe the cluster equally well throughout. It lasts until the next period
+ * in the list begins.
  *
  * @generated from message hypercore.v1.Period
  */
@@ -371,7 +372,7 @@ export type StoredEvent = Message<"hypercore.v1.StoredEvent"> & {
   name: string;
 
   /**
-   * Which field of the oneof ClusterEvent.event was set.
+   * The kind of event: the name of the field that was set in the protobuf oneof `ClusterEvent.event`.
    *
    * @generated from field: string kind = 4;
    */
@@ -432,7 +433,7 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   service: string;
 
   /**
-   * As in Incident; "crash" also stands for "out-of-memory".
+   * Kind of the incident, as in the message Incident, except that "out-of-memory" is stored as "crash".
    *
    * @generated from field: string kind = 4;
    */
@@ -496,7 +497,8 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   outcome: string;
 
   /**
-   * The node on which the service continued, or the reason why the service is waiting.
+   * Detail for `outcome`: the node on which the service continued to run, or the reason why the service is
+   * waiting.
    *
    * @generated from field: string outcome_detail = 14;
    */
@@ -592,7 +594,7 @@ export const StoredIncidentSchema: GenMessage<StoredIncident> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_history, 10);
 
 /**
- * How well a node could observe the cluster.
+ * How much of the cluster a node could observe.
  *
  * @generated from enum hypercore.v1.Visibility
  */

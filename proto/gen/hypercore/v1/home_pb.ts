@@ -147,8 +147,9 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   rank: number;
 
   /**
-   * The application's managed directories on this node. The list is empty once root has released them. The
-   * record is kept even then, because without it an older claim of a former home node would win again.
+   * The application's managed directories on this node. Empty once the root user has converted them back to
+   * ordinary directories. The record is then kept with the empty list, because if it were deleted, another
+   * node's older record would make that node the application's home node again.
    *
    * @generated from field: repeated hypercore.v1.HomeFolder folders = 4;
    */
@@ -180,7 +181,8 @@ export type HomeNode = Message<"hypercore.v1.HomeNode"> & {
   nodeId: string;
 
   /**
-   * When the node became the home node, in milliseconds since the epoch.
+   * When the node became the application's home node, on which it normally runs, in milliseconds since the
+   * epoch.
    *
    * @generated from field: double asked_at_ms = 3;
    */
@@ -194,7 +196,7 @@ export type HomeNode = Message<"hypercore.v1.HomeNode"> & {
   isMovedIn: boolean;
 
   /**
-   * The services that never leave the home node, each with its number of replicas.
+   * The services that must always run on the application's home node, each with its number of replicas.
    *
    * @generated from field: map<string, uint32> replicas = 5;
    */
@@ -209,15 +211,16 @@ export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 7);
 
 /**
- * Record "failback/APP@NODE-ID": the state of an application's failback. Only that node writes the record,
- * while it is the home node.
+ * Record "failback/APP@NODE-ID": the state of an application's automatic return to its home node, the node on
+ * which it normally runs. Only that node writes the record.
  *
  * @generated from message hypercore.v1.FailbackRecord
  */
 export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
   /**
-   * When the writing node was chosen as the application's home node; equals asked_at_ms in the record of that
-   * choice. Ties this failback state to that choice.
+   * Time at which the node that writes this record was chosen as the application's home node, in
+   * milliseconds. It equals asked_at_ms in the record that names the home node, and so shows which assignment
+   * this record belongs to.
    *
    * @generated from field: double asked_at_ms = 1;
    */
@@ -358,8 +361,8 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   volumes: string[];
 
   /**
-   * When the group's replicas and volumes last arrived on the home node. Zero if the group has a managed
-   * directory whose volume has not been on that node since root made it the home node.
+   * When these replicas and volumes last arrived on the application's home node, where they normally run.
+   * Zero if they include the volume of a managed directory that has not yet reached a newly chosen home node.
    *
    * @generated from field: double arrived_at_ms = 2;
    */
@@ -385,8 +388,8 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   returnsAtMs: number;
 
   /**
-   * The condition that must still be met before the failback to the home node, besides the waiting period,
-   * such as "its backup has ended".
+   * What the failback to the home node is still waiting for, apart from the usual delay, as a clause such as
+   * "its backup has ended".
    *
    * @generated from field: string awaited = 6;
    */
@@ -424,7 +427,8 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
   nodeId: string;
 
   /**
-   * Whether the home node is no longer a member of the cluster.
+   * Whether the application's home node, the node on which it normally runs, is no longer a member of the
+   * cluster.
    *
    * @generated from field: bool is_lost = 3;
    */
@@ -512,7 +516,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
   isUsed: boolean;
 
   /**
-   * Whether the volume's data was migrated back to Docker.
+   * Whether the volume is outdated, because its data was migrated back to Docker.
    *
    * @generated from field: bool is_outdated = 6;
    */

@@ -78,7 +78,7 @@ export type PullProgress = Message<"hypercore.v1.PullProgress"> & {
   digest: string;
 
   /**
-   * "waiting", "downloading", "downloaded", "unpacking", "done" or "exists".
+   * State of the blob's download: "waiting", "downloading", "downloaded", "unpacking", "done" or "exists".
    *
    * @generated from field: string status = 2;
    */

@@ -253,7 +253,7 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   state: string;
 
   /**
-   * Milliseconds since the epoch.
+   * When the volume was created, in milliseconds since the epoch.
    *
    * @generated from field: double created_at_ms = 4;
    */
@@ -359,8 +359,8 @@ export type ManagedDirectory = Message<"hypercore.v1.ManagedDirectory"> & {
   oldDirectory: string;
 
   /**
-   * Whether this path is on a former home node of the application. Every access to the path fails once
-   * another node has become the home node.
+   * Whether this path is on a node that used to have the application's project directory (a former home
+   * node). Every access to the path fails, because another node has the directory now.
    *
    * @generated from field: bool is_on_former_home = 5;
    */
@@ -588,9 +588,9 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
   offsite: boolean;
 
   /**
-   * Whether root has cleaned up the called node: the old directories from before their conversion to volumes,
-   * and what a migration has left in Docker. Until then, the purge keeps the records that locate these
-   * leftovers on that node.
+   * Whether root has already deleted the application's leftovers on the called node: the old directories from
+   * before their conversion to volumes, and what a migration has left in Docker. If false, the purge keeps
+   * the records that say where these leftovers are.
    *
    * @generated from field: bool is_node_cleared = 6;
    */

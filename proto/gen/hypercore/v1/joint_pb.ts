@@ -249,7 +249,8 @@ export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 5);
 
 /**
- * Starts the next round of a multi-node backup or restore, and passes on the reports of all participants.
+ * Starts the next round of a backup or restore in which several nodes take part. Contains the reports that
+ * all of them sent in the previous round.
  *
  * @generated from message hypercore.v1.JointRound
  */
@@ -272,14 +273,14 @@ export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
  */
 export type JointReport = Message<"hypercore.v1.JointReport"> & {
   /**
-   * Whether the participant has finished.
+   * Whether this node has finished its part of the task, so that this is its last report.
    *
    * @generated from field: bool is_last = 1;
    */
   isLast: boolean;
 
   /**
-   * In a backup: ids of the participant's volumes.
+   * Set only in a backup: ids of the volumes that the reporting node backs up.
    *
    * @generated from field: repeated string volumes = 2;
    */
@@ -299,8 +300,9 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * Set only in a backup. In a node's early report: the timestamps of its volumes that lie in the future by
-   * its own clock. In its last report: the times for which all of its volumes have a backup.
+   * Used only in a backup, with two meanings. Before the backup, the node lists the timestamps of its volumes
+   * that lie in the future by its own clock. After the backup, it lists the times at which all of its volumes
+   * have a backup.
    *
    * @generated from field: repeated int64 times = 5;
    */
@@ -339,7 +341,8 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   retries: boolean;
 
   /**
-   * In a restore: the participant's consent for each volume, sent once the volume's workloads have stopped.
+   * In a restore: the sending node's consent to switch each of its volumes to the restored data. Sent once
+   * the volume's workloads have stopped.
    *
    * @generated from field: repeated hypercore.v1.RestoreOffer offers = 20;
    */

@@ -48,8 +48,8 @@ export type ReadLogsRequest = Message<"hypercore.v1.ReadLogsRequest"> & {
   untilMs?: bigint | undefined;
 
   /**
-   * Resumes a followed stream that broke after `following`, without repeating lines. The other fields must be
-   * the same as in the first request.
+   * Set to resume following the logs after the stream has broken, without repeating lines. The other fields
+   * must be the same as in the first request.
    *
    * @generated from field: hypercore.v1.LogResumption resume = 6;
    */
@@ -68,8 +68,8 @@ export const ReadLogsRequestSchema: GenMessage<ReadLogsRequest> = /*@__PURE__*/
  */
 export type LogResumption = Message<"hypercore.v1.LogResumption"> & {
   /**
-   * When the call that is being resumed began: the `at_ms` of the first LogsFollowing message that the client
-   * received.
+   * When the interrupted log request began, in milliseconds since the epoch. The client copies it from
+   * `at_ms` of the first LogsFollowing message that it received.
    *
    * @generated from field: int64 following_ms = 1;
    */
@@ -240,7 +240,8 @@ export type MissingLogs = Message<"hypercore.v1.MissingLogs"> & {
   reason: string;
 
   /**
-   * The replicas and workloads whose current log is missing; empty if only earlier containers are concerned.
+   * Names of the replicas and workloads for which the log of the current container is missing. Empty if only
+   * the logs of earlier containers are missing.
    *
    * @generated from field: repeated string names = 3;
    */
@@ -261,7 +262,8 @@ export const MissingLogsSchema: GenMessage<MissingLogs> = /*@__PURE__*/
  */
 export type LogsFollowing = Message<"hypercore.v1.LogsFollowing"> & {
   /**
-   * For LogResumption: when the call began, milliseconds since the epoch.
+   * When the call began, in milliseconds since the epoch. The client passes it back in LogResumption if it
+   * has to reconnect.
    *
    * @generated from field: int64 at_ms = 1;
    */
@@ -335,7 +337,8 @@ export type NodeLog = Message<"hypercore.v1.NodeLog"> & {
   name: string;
 
   /**
-   * See Replica.application_id.
+   * Id that distinguishes the replica's application from earlier applications of the same name; see
+   * Replica.application_id.
    *
    * @generated from field: string application_id = 3;
    */

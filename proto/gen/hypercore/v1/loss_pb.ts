@@ -81,15 +81,16 @@ export const ListForecastsRequestSchema: GenMessage<ListForecastsRequest> = /*@_
  */
 export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
   /**
-   * The most severe first.
+   * The results of the health check, the most severe first.
    *
    * @generated from field: repeated hypercore.v1.Finding findings = 1;
    */
   findings: Finding[];
 
   /**
-   * Summary for everything that the request asks about and the token may see. Absent from ListForecasts, and
-   * from version 0.4.0.
+   * Overall health summary: whether the workloads are running, whether data was lost, and the age of the last
+   * backup. It covers what the request asks about and the token may see. Absent in responses of
+   * ListForecasts, and of version 0.4.0.
    *
    * @generated from field: hypercore.v1.Answers answers = 2;
    */
@@ -278,8 +279,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   probedAtMs: number;
 
   /**
-   * Whether to show the finding to the owner although the status is "ok", as for a node that was declared
-   * lost.
+   * Whether to show this result of the health check to the user although its status is "ok", as for a node
+   * that was declared lost.
    *
    * @generated from field: bool is_note = 13;
    */
@@ -440,7 +441,8 @@ export type PendingFailback = Message<"hypercore.v1.PendingFailback"> & {
   node: string;
 
   /**
-   * When the last move of the failback is due, by the home node's clock; milliseconds since the epoch.
+   * When the last service is due to move back to the application's home node, in milliseconds since the epoch
+   * by that node's clock.
    *
    * @generated from field: double due_at_ms = 3;
    */
@@ -829,7 +831,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   ipv4OnlyPorts: string[];
 
   /**
-   * The members whose UDP gossip port this node cannot reach. Has the same form as closed_ports.
+   * The members whose UDP gossip port this node cannot reach.
    *
    * @generated from field: repeated hypercore.v1.ClosedPort closed_udp_ports = 13;
    */
@@ -850,8 +852,8 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   refusesCopies: boolean;
 
   /**
-   * What the node's installed programs lack to serve the existing copies of mirrored volumes; empty if
-   * nothing is missing.
+   * Why the node cannot serve its existing copies of mirrored volumes, such as a missing or outdated program.
+   * Empty if it can.
    *
    * @generated from field: string copy_defect = 31;
    */
@@ -1001,7 +1003,7 @@ export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
   remedy: string;
 
   /**
-   * Whether all nodes share the limit.
+   * Whether the limit applies to the whole cluster rather than to each node.
    *
    * @generated from field: bool is_of_cluster = 5;
    */
@@ -1020,7 +1022,7 @@ export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
  */
 export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
   /**
-   * Describes the address conflict. The text omits the grammatical subject, which is the node.
+   * Description of the address conflict, worded as the rest of a sentence that begins with the node's name.
    *
    * @generated from field: string text = 1;
    */
@@ -1105,7 +1107,7 @@ export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse
  */
 export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
   /**
-   * Ids of the source nodes of the moves.
+   * List the moves of workloads that came from these nodes, given by id.
    *
    * @generated from field: repeated string node_ids = 1;
    */
@@ -1158,7 +1160,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
   volumeIds: string[];
 
   /**
-   * Time at which the copies were complete.
+   * Time at which the volumes had been completely copied to the receiving node.
    *
    * @generated from field: double at_ms = 4;
    */
@@ -1281,8 +1283,8 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Returns the findings of Check that describe current problems, using probes that are up to an hour old. A
-   * token with a scope gets only the findings about workloads in that scope, and about unreachable nodes.
+   * Returns those results of Check that describe current problems, using probes that are up to an hour old. A
+   * token with a scope gets only the results about workloads in that scope, and about unreachable nodes.
    *
    * @generated from rpc hypercore.v1.LossService.ListFindings
    */

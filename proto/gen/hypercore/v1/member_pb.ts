@@ -80,23 +80,25 @@ export type SubnetRecord = Message<"hypercore.v1.SubnetRecord"> & {
   cidr: string;
 
   /**
-   * When the subnet was claimed, in milliseconds since the epoch. Of two claims that overlap, the older one
-   * wins.
+   * When the node claimed the subnet, in milliseconds since the epoch. If two nodes have claimed overlapping
+   * subnets, the older claim wins.
    *
    * @generated from field: int64 since_ms = 2;
    */
   sinceMs: bigint;
 
   /**
-   * In a node's claim: the IPv4 network of the node's virtual addresses; empty for 10.127.0.0/16.
+   * IPv4 network of the node's virtual addresses. If empty, it is 10.127.0.0/16. Set only in the record with
+   * which a node claims its subnet.
    *
    * @generated from field: string virtual_network = 3;
    */
   virtualNetwork: string;
 
   /**
-   * In a node's claim: additional subnets that the node took when it ran out of addresses, with only cidr and
-   * since_ms set. If an additional subnet overlaps any node's first subnet, the first subnet wins.
+   * Only in the record with which a node claims its subnet: additional subnets that the node took when it ran
+   * out of addresses, with only cidr and since_ms set. If an additional subnet overlaps any node's first
+   * subnet, the first subnet wins.
    *
    * @generated from field: repeated hypercore.v1.SubnetRecord further = 4;
    */
@@ -469,8 +471,9 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   keys?: ClusterKeys | undefined;
 
   /**
-   * The records below "member/" and "denied/", unless the requesting node already has the same. A joining
-   * node also gets the records of its subnet and of the subnet pool.
+   * The cluster's records of members and revoked nodes, whose keys start with "member/" and "denied/".
+   * Omitted if the requesting node already has the same records. A joining node also gets the records of its
+   * subnet and of the subnet pool.
    *
    * @generated from field: repeated hypercore.v1.Record records = 6;
    */

@@ -74,7 +74,7 @@ export type SetVolumeResponse = Message<"hypercore.v1.SetVolumeResponse"> & {
   names: string[];
 
   /**
-   * Echoes SetVolumeRequest.min_copies.
+   * Echoes min_copies from the request: the minimum number of in-sync copies that the volumes must have.
    *
    * @generated from field: uint32 min_copies = 2;
    */
@@ -161,8 +161,8 @@ export const DefaultCopiesSchema: GenMessage<DefaultCopies> = /*@__PURE__*/
  */
 export type CopyReference = Message<"hypercore.v1.CopyReference"> & {
   /**
-   * A value of the volume's consensus register that names the caller as the volume's primary. The callee
-   * rejects the call if it knows of a later primary.
+   * The volume's replicated state, in which the caller is the primary. The called node rejects the call if it
+   * knows of a later primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -199,7 +199,7 @@ export const CopyDoneSchema: GenMessage<CopyDone> = /*@__PURE__*/
  */
 export type JudgeRequest = Message<"hypercore.v1.JudgeRequest"> & {
   /**
-   * A value of the volume's consensus register that names the caller as the volume's primary.
+   * The volume's replicated state, which names the caller as the volume's primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -218,7 +218,7 @@ export const JudgeRequestSchema: GenMessage<JudgeRequest> = /*@__PURE__*/
  */
 export type JudgeResponse = Message<"hypercore.v1.JudgeResponse"> & {
   /**
-   * Who is at fault: "mirror", "neither", "holder" (the primary) or "unsure"; see
+   * Who is at fault for the stalled writes: "mirror", "neither", "holder" (the primary) or "unsure"; see
    * agent/storage/mirrors/core/verdict.ts.
    *
    * @generated from field: string verdict = 1;
@@ -335,8 +335,8 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   refusal: string;
 
   /**
-   * Space available to the copy without using the disk's reserve, including the space that the copy already
-   * occupies. Can be negative.
+   * Disk space that the volume copy may use without touching the disk's reserve, including the space that the
+   * copy already occupies. Can be negative.
    *
    * @generated from field: optional double room_bytes = 2;
    */
@@ -348,7 +348,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   reserveBytes: number;
 
   /**
-   * Space that the copy already occupies.
+   * Disk space that the volume's copy already occupies on the called node, in bytes.
    *
    * @generated from field: double taken_bytes = 4;
    */
@@ -813,8 +813,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Creates a blank copy of a volume on the callee. The next epoch of the volume's register, the agreed list
-   * of its copies, must include the new copy.
+   * Creates a blank copy of a volume on the called node. The caller must list the new copy in the volume's
+   * replicated state with the next epoch.
    *
    * @generated from rpc hypercore.v1.CopyService.Create
    */
@@ -896,8 +896,8 @@ export const CopyService: GenService<{
     output: typeof JudgeResponseSchema;
   },
   /**
-   * Asks the callee to take over the volumes of a faulty primary node, as far as the callee has in-sync
-   * copies of them. Sent by the witness, the third node that has found the primary to be at fault.
+   * Asks the callee to take over those volumes of a faulty primary of which it has in-sync copies. Sent by
+   * the witness, the third node that has found the primary to be at fault.
    *
    * @generated from rpc hypercore.v1.CopyService.Relieve
    */

@@ -120,9 +120,10 @@ export const NodeFolderService: GenService<{
     output: typeof FolderCopyResponseSchema;
   },
   /**
-   * Copies what has changed in the directory since the last pass into the volume. Also starts tracking
-   * changes, so that the next call visits only changed files. The node must then track every change in the
-   * whole file system, so call this only after all other copying on the node.
+   * Updates the volume with the files that have changed in the host directory since the directory was last
+   * copied. Also starts tracking changes, so that the next call visits only changed files. Tracking records
+   * every change in the whole file system, so call this only after all other copying on the node has
+   * finished.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.CatchUp
    */

@@ -17,8 +17,8 @@ export const file_hypercore_v1_node: GenFile = /*@__PURE__*/
  */
 export type InfoRequest = Message<"hypercore.v1.InfoRequest"> & {
   /**
-   * Whether the node first starts a test container, unless it has done so within the last minute.
-   * InfoResponse.runtime_failure has the result.
+   * Whether the node should test its container runtime by starting a container before it responds. It skips
+   * the test if it has run one within the last minute. InfoResponse.runtime_failure reports a failure.
    *
    * @generated from field: bool tries_container = 1;
    */
@@ -164,7 +164,7 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   quorumMembers: number;
 
   /**
-   * How many of the quorum_members are reachable.
+   * Number of reachable agents among those that determine the majority (`quorum_members`).
    *
    * @generated from field: uint32 quorum_alive = 22;
    */

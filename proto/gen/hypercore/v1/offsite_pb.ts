@@ -35,7 +35,8 @@ export type DeleteOffsiteApplicationRequest = Message<"hypercore.v1.DeleteOffsit
   volumeIds: string[];
 
   /**
-   * Names of the volumes and secrets that stay in the backups, because they still exist.
+   * Names of the volumes that stay in the offsite backups, because they still exist in the cluster.
+   * `kept_secrets` lists the secrets that stay for the same reason.
    *
    * @generated from field: repeated string kept_volumes = 3;
    */
@@ -104,7 +105,7 @@ export type OffsiteTarget = Message<"hypercore.v1.OffsiteTarget"> & {
   hostKey: string;
 
   /**
-   * Password of the repository.
+   * The recovery key, which is the password of the restic repository.
    *
    * @generated from field: string recovery_key = 5;
    */
@@ -478,8 +479,8 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
   atMs: bigint;
 
   /**
-   * Whether the recovered cluster never writes to the target, so that the cluster that currently uses the
-   * target can continue its backups.
+   * If set, the recovered cluster never writes to the offsite repository, so that another cluster can keep
+   * using it for its backups.
    *
    * @generated from field: bool read_only = 3;
    */
@@ -508,7 +509,7 @@ export type RecoverEvent = Message<"hypercore.v1.RecoverEvent"> & {
     case: "step";
   } | {
     /**
-     * Last event.
+     * The result of the recovery. Sent as the stream's last event.
      *
      * @generated from field: hypercore.v1.RecoverOutcome outcome = 2;
      */
@@ -615,8 +616,9 @@ export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@_
  */
 export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"> & {
   /**
-   * The uploaded volumes. The snapshot ids refer to the callee's local restic repository. In the offsite
-   * repository, each snapshot has that local id in its field `original`.
+   * The uploaded volumes. Their snapshot ids are those in the called node's local restic repository. Copying
+   * gives a snapshot a new id in the offsite repository, and keeps the local id in the snapshot's field
+   * `original`.
    *
    * @generated from field: repeated hypercore.v1.SavedVolume volumes = 1;
    */
@@ -628,7 +630,7 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
   workloads: SavedWorkload[];
 
   /**
-   * Why the remaining volumes were not uploaded.
+   * Error messages that explain why some of the node's volumes were not uploaded.
    *
    * @generated from field: repeated string problems = 3;
    */
@@ -651,7 +653,8 @@ export const UploadVolumesResponseSchema: GenMessage<UploadVolumesResponse> = /*
   messageDesc(file_hypercore_v1_offsite, 20);
 
 /**
- * Value of the encrypted record offsite/settings.
+ * The target, schedule and retention of the cluster's offsite backups. Stored in the encrypted record
+ * offsite/settings.
  *
  * @generated from message hypercore.v1.OffsiteSettings
  */
@@ -827,7 +830,7 @@ export type SavedCluster = Message<"hypercore.v1.SavedCluster"> & {
   workloads: SavedWorkload[];
 
   /**
-   * Settings of the offsite backups.
+   * Interval between offsite backups, in seconds. The next two fields say how many backups are retained.
    *
    * @generated from field: uint32 every_seconds = 6;
    */
@@ -940,8 +943,8 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   isUsed: boolean;
 
   /**
-   * Generation in the volume's consensus register at the time of the backup. The next field is the register's
-   * epoch.
+   * How many times the nodes that vote on the volume's state had been replaced by force, as of the backup.
+   * The next field is the volume's epoch (fencing token) as of the backup.
    *
    * @generated from field: uint32 generation = 8;
    */
@@ -960,7 +963,8 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   mirroring?: SavedMirroring | undefined;
 
   /**
-   * Absent if a node with version 0.4.0 made the backup.
+   * Where the volume was, and what used it, at the time of the backup. Absent if a node with version 0.4.0
+   * made the backup.
    *
    * @generated from field: hypercore.v1.BackupContext context = 11;
    */
@@ -1011,7 +1015,8 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
   requestedMin: number;
 
   /**
-   * See `Mirroring.limitBytes` in agent/storage/volumes/core/register.ts.
+   * The volume's configured size, in bytes. Zero if the volume is a plain directory. See
+   * `Mirroring.limitBytes` in agent/storage/volumes/core/register.ts for the value that means no limit.
    *
    * @generated from field: uint64 limit_bytes = 6;
    */
@@ -1097,7 +1102,8 @@ export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
  */
 export const OffsiteService: GenService<{
   /**
-   * Sets the target or changes its settings. Creates the repository if there is none.
+   * Sets the external repository for offsite backups, or changes its settings. Creates the repository if it
+   * does not exist.
    *
    * @generated from rpc hypercore.v1.OffsiteService.Set
    */
@@ -1195,8 +1201,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Makes the callee take snapshots of its volumes for which Stage has taken none, and upload all snapshots
-   * to the offsite repository.
+   * Makes the called node upload snapshots of its volumes to the offsite repository. It uses the snapshots
+   * from earlier Stage calls, and takes new ones for the remaining volumes.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Upload
    */

@@ -76,7 +76,8 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   volume: string;
 
   /**
-   * "project" (a seeded volume), "node" (a managed directory) or "docker" (a volume migrated from Docker).
+   * Where the volume's data came from: "project" (copied from the project directory), "node" (a host
+   * directory that became a managed directory) or "docker" (a migrated Docker volume).
    *
    * @generated from field: string kind = 2;
    */
@@ -147,8 +148,8 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   mount?: Mount | undefined;
 
   /**
-   * Name of the volume, created from a directory or a Docker volume, that the mount uses or last used. The
-   * mount's source is protected against changes only as long as this volume exists.
+   * Name of the volume that the mount uses or last used, which was filled from a directory or a Docker
+   * volume. As long as this volume exists, a deployment may not silently switch the mount to other data.
    *
    * @generated from field: string volume = 3;
    */
@@ -171,7 +172,8 @@ export const GuardedMountSchema: GenMessage<GuardedMount> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 3);
 
 /**
- * What only the client knows about the mounts of a deployment or job.
+ * Information about where the data of a deployment's or job's mounts comes from. The client sends it because
+ * the agent cannot determine it.
  *
  * @generated from message hypercore.v1.MountSources
  */
@@ -189,8 +191,8 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   copies: VolumeOrigin[];
 
   /**
-   * The mounts of the seeded volumes in `copies` that the Compose file does not list, because only the image
-   * declares them.
+   * Mounts of the volumes in `copies` that come from the image's VOLUME declarations, and are therefore not
+   * in the Compose file.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount declared = 3;
    */
@@ -210,7 +212,8 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   copyId: string;
 
   /**
-   * Abandons an interrupted migration from Docker.
+   * Whether this deployment gives up an interrupted migration from Docker, and discards the volumes that the
+   * migration has created.
    *
    * @generated from field: bool abandons_move = 6;
    */

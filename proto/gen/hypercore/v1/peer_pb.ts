@@ -84,8 +84,8 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
   skipsPorts: boolean;
 
   /**
-   * Whether the callee should compare the mounts with those of its existing replicas, and fill in
-   * services_on_same_data in each verdict.
+   * Whether the called node should find out which of its existing replicas mount the same data as each
+   * request. It then lists their services in the verdict's services_on_same_data.
    *
    * @generated from field: bool compares_mounts = 5;
    */
@@ -104,8 +104,8 @@ export const PreviewRequestSchema: GenMessage<PreviewRequest> = /*@__PURE__*/
  */
 export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   /**
-   * One verdict for each spawn request, judged as if it were the only request. The exception is the limit on
-   * the number of host ports, for which the ports of the earlier requests count too.
+   * For each spawn request, whether the node would accept it. Each request is judged on its own, except that
+   * the limit on the number of host ports also counts the ports of earlier requests.
    *
    * @generated from field: repeated hypercore.v1.Verdict verdicts = 1;
    */
@@ -148,8 +148,8 @@ export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   usedMemoryMib: { [key: string]: number };
 
   /**
-   * Whether the callee has compared the mounts and filled in services_on_same_data in the verdicts. Version
-   * 0.4.0 cannot do that.
+   * Whether the called node has compared the mounts and filled in services_on_same_data in the verdicts. A
+   * node with version 0.4.0 cannot do that.
    *
    * @generated from field: bool has_compared_mounts = 8;
    */
@@ -370,7 +370,7 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
   removed: string[];
 
   /**
-   * The first eight bytes of the state's root hash, as a little-endian number.
+   * The first eight bytes of the hash over the node's whole state, as a little-endian number.
    *
    * @generated from field: fixed64 hash = 4;
    */
@@ -496,8 +496,9 @@ export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
   buckets: number[];
 
   /**
-   * In a reply to `buckets`: the state versions of the live nodes in the buckets that differ, and the ids of
-   * the unreachable nodes in these buckets.
+   * Set in the reply to a message with `buckets` (checksums over groups of nodes). For each group whose
+   * checksum differs, this field has the state versions of the live nodes, and the next field has the ids of
+   * the unreachable nodes.
    *
    * @generated from field: repeated hypercore.v1.Heartbeat live = 5;
    */
@@ -537,8 +538,8 @@ export type Doubt = Message<"hypercore.v1.Doubt"> & {
   silentMs: number;
 
   /**
-   * Id of the member that suspects the node. The id keeps gossip from merging the doubts of several members
-   * into one event, so a member that misses one doubt still receives another.
+   * Id of the member that suspects the node. Including it makes each member's report a distinct gossip event,
+   * so a node that misses one report can still receive another.
    *
    * @generated from field: string watcher_id = 3;
    */
@@ -795,8 +796,8 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload was stopped permanently, so that no instance may remain. The caller must then also
-   * stop the instance that it had meant to keep when it resolved the duplicate.
+   * True if the workload has meanwhile been stopped permanently. The caller had asked to stop only a
+   * duplicate instance, and must now also stop the instance that it had meant to keep.
    *
    * @generated from field: bool stopped = 1;
    */
@@ -832,7 +833,8 @@ export const CheckInstanceRequestSchema: GenMessage<CheckInstanceRequest> = /*@_
  */
 export type CheckInstanceResponse = Message<"hypercore.v1.CheckInstanceResponse"> & {
   /**
-   * "serving", "idle", "leaving" or "absent"; see agent/scheduling/placement/core/eviction.ts.
+   * State of the workload's instance on the called node: "serving", "idle" (it receives no requests),
+   * "leaving" (it may be about to stop in favor of another instance) or "absent".
    *
    * @generated from field: string presence = 1;
    */
@@ -1045,7 +1047,7 @@ export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
  */
 export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   /**
-   * "name/NAME" or "workload/ID".
+   * What to lock: "name/NAME" for a name, or "workload/ID" for a workload.
    *
    * @generated from field: string key = 1;
    */
@@ -1073,7 +1075,8 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   leaseMs: number;
 
   /**
-   * When releasing: id of the node whose state the lock's holder has changed, if any.
+   * Set only when releasing the lock: the id of a node whose state was changed under the lock, for example by
+   * starting a workload there. The next holder of the lock fetches that node's state before it proceeds.
    *
    * @generated from field: string node_id = 5;
    */

@@ -49,7 +49,7 @@ export type GetPolicyResponse = Message<"hypercore.v1.GetPolicyResponse"> & {
   description: string;
 
   /**
-   * "enforce" or "permissive".
+   * How the policy is applied: "enforce", or "permissive" if violations are only reported.
    *
    * @generated from field: string mode = 4;
    */
@@ -314,7 +314,7 @@ export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   weight: number;
 
   /**
-   * Normalized value, from 0 (worst) to 1 (best).
+   * How well the node meets this criterion, from 0 (worst) to 1 (best).
    *
    * @generated from field: double value = 3;
    */

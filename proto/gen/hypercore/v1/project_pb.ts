@@ -73,8 +73,9 @@ export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   path: string;
 
   /**
-   * The file's content, or a tar archive for a directory. Not stored here if a service mounts the file.
-   * GetProject then fills in the content from that mount, unless the mount's data is in a volume.
+   * The file's content, or a tar archive for a directory. If a service mounts the file, the content is stored
+   * with that mount instead. GetProject then fills in this field from there, unless the mount's data is in a
+   * volume.
    *
    * @generated from field: optional bytes data = 2;
    */
@@ -129,7 +130,8 @@ export const ProjectFileSchema: GenMessage<ProjectFile> = /*@__PURE__*/
  */
 export type ProjectHome = Message<"hypercore.v1.ProjectHome"> & {
   /**
-   * Name and id of the home node. Only agents set these two fields.
+   * Name of the application's home node, which has the project directory. The next field is its id. Only
+   * agents set these two fields.
    *
    * @generated from field: string node = 1;
    */
@@ -206,7 +208,7 @@ export type GetProjectResponse = Message<"hypercore.v1.GetProjectResponse"> & {
   project?: Project | undefined;
 
   /**
-   * Number and cause of the revision, as in AppRevision.
+   * Number of the revision. The next field says what caused the revision, as in AppRevision.
    *
    * @generated from field: uint64 revision = 2;
    */

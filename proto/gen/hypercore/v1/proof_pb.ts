@@ -70,7 +70,8 @@ export type VerifyProofRequest = Message<"hypercore.v1.VerifyProofRequest"> & {
   id: string;
 
   /**
-   * If set, the log must contain a proof with this hash.
+   * If set, the workload's log of proofs (signed reports of resource use) must contain a proof with this
+   * hash.
    *
    * @generated from field: string proof_hash = 2;
    */
@@ -101,7 +102,7 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   result: string;
 
   /**
-   * Why the result is not VALID.
+   * The reason if the result is INVALID or UNKNOWN.
    *
    * @generated from field: string reason = 3;
    */
@@ -115,7 +116,7 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   badSeq: bigint;
 
   /**
-   * Totals, if the proofs are VALID.
+   * Summary of the verified proofs, such as their number and time range. Set only if the result is VALID.
    *
    * @generated from field: hypercore.v1.ProofSummary summary = 5;
    */
@@ -175,7 +176,7 @@ export type ProofSummary = Message<"hypercore.v1.ProofSummary"> & {
   lastAtMs: bigint;
 
   /**
-   * Generation of the latest run.
+   * Generation (instance number) of the workload's latest run.
    *
    * @generated from field: uint64 generation = 6;
    */
@@ -239,7 +240,8 @@ export type ExportProofResponse = Message<"hypercore.v1.ExportProofResponse"> & 
   workloadId: string;
 
   /**
-   * A header and the lines of the log, each in canonical JSON (RFC 8785) with a line feed.
+   * The exported proof log: a header line, followed by the log's entries. Each line is canonical JSON (RFC
+   * 8785) and ends with a line feed.
    *
    * @generated from field: bytes file = 2;
    */

@@ -26,17 +26,18 @@ export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & 
   buckets: bigint[];
 
   /**
-   * Allows the callee to answer for a large differing bucket with the digests of its parts, in `split`,
-   * instead of listing all its record versions.
+   * Allows the called node to shorten its response. For a hash bucket that differs and has many records, it
+   * may then send only the digests of the bucket's parts, in `split`, instead of all record versions.
    *
    * @generated from field: bool may_split = 2;
    */
   maySplit: boolean;
 
   /**
-   * If not empty, only the versions in these parts of buckets are listed. A part's number is 32 times the
-   * bucket number, plus the part's index. A record's index is the CRC-32 of the key divided by the number of
-   * buckets, modulo 32.
+   * Restricts the listing to the records in these parts of buckets. If empty, there is no such restriction.
+   *
+   * Records are hashed into buckets, and each bucket has 32 parts. A part's number is `32 * bucket + index`.
+   * A record's index is `floor(crc32(key) / number of buckets) % 32`.
    *
    * @generated from field: repeated uint32 parts = 3;
    */
@@ -67,8 +68,9 @@ export type ListVersionsResponse = Message<"hypercore.v1.ListVersionsResponse"> 
   digest: bigint;
 
   /**
-   * The large buckets whose digest differs from the caller's. Instead of listing their record versions in
-   * `entries`, the callee sends the digests of their parts.
+   * Nodes compare their records in buckets, by digest. This lists the large buckets whose digest differs from
+   * the caller's. Each is split into parts, and only the parts' digests are sent. The records of these
+   * buckets are not listed in `entries`.
    *
    * @generated from field: repeated hypercore.v1.ListVersionsResponse.SplitBucket split = 5;
    */
@@ -126,7 +128,7 @@ export type ListVersionsResponse_SplitBucket = Message<"hypercore.v1.ListVersion
   bucket: number;
 
   /**
-   * XOR of the digests of each part's records.
+   * One digest for each part of the bucket: the XOR of the digests of the records in that part.
    *
    * @generated from field: repeated fixed64 digests = 2;
    */
@@ -257,7 +259,8 @@ export type Record = Message<"hypercore.v1.Record"> & {
   ancestors: string;
 
   /**
-   * The writer's public key, and the key rotations that led to it, as in NodeStateResponse.
+   * The public key of the node that wrote the record, and the key rotations that led to that key. The format
+   * is the same as in NodeStateResponse.
    *
    * @generated from field: bytes public_key = 9;
    */
@@ -335,7 +338,7 @@ export const RecordFileEntrySchema: GenMessage<RecordFileEntry> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_record, 5);
 
 /**
- * A record that lost against a concurrent revision or was dropped.
+ * A version of a record that lost a conflict with a concurrent version, or was dropped.
  *
  * @generated from message hypercore.v1.RecordFileEntry.Lost
  */

@@ -46,7 +46,7 @@ export type RemovalPlan = Message<"hypercore.v1.RemovalPlan"> & {
   nodeName: string;
 
   /**
-   * What will happen, one sentence each.
+   * The changes that removing the node will make, one sentence each.
    *
    * @generated from field: repeated string changes = 3;
    */

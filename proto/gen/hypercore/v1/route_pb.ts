@@ -34,8 +34,8 @@ export const GetProtectionsRequestSchema: GenMessage<GetProtectionsRequest> = /*
  */
 export type GetProtectionsResponse = Message<"hypercore.v1.GetProtectionsResponse"> & {
   /**
-   * Identifies the set of protections, and is equal on all nodes that apply the same set. Empty if there are
-   * no protections.
+   * Digest of the access restrictions on the application's routes. It is equal on all nodes that apply the
+   * same restrictions, and empty if there are none.
    *
    * @generated from field: string version = 1;
    */

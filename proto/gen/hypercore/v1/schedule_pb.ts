@@ -98,7 +98,7 @@ export const RunVoteRequestSchema: GenMessage<RunVoteRequest> = /*@__PURE__*/
  */
 export type RunVoteResponse = Message<"hypercore.v1.RunVoteResponse"> & {
   /**
-   * Why the member denies its vote; empty if it grants the vote.
+   * Why the member refuses to let the caller start the scheduled run; empty if it agrees.
    *
    * @generated from field: string objection = 1;
    */
@@ -180,7 +180,7 @@ export type ScheduleRunRecord = Message<"hypercore.v1.ScheduleRunRecord"> & {
   settledMs: bigint;
 
   /**
-   * Why the run was not started; empty if it was.
+   * Why the scheduled run was not started; empty if it was started.
    *
    * @generated from field: string problem = 3;
    */

@@ -89,7 +89,7 @@ export const ListSettingsResponseSchema: GenMessage<ListSettingsResponse> = /*@_
  */
 export type SetSettingRequest = Message<"hypercore.v1.SetSettingRequest"> & {
   /**
-   * See `Setting.name`.
+   * Name of the cluster setting to change, such as "acme". `Setting.name` lists all names.
    *
    * @generated from field: string name = 1;
    */

@@ -19,7 +19,7 @@ export const file_hypercore_v1_terminal: GenFile = /*@__PURE__*/
  */
 export type TerminalOutput = Message<"hypercore.v1.TerminalOutput"> & {
   /**
-   * Identifies the process for Send.
+   * Id of the terminal session. The client passes it to Send, to give input to this process.
    *
    * @generated from field: string terminal = 1;
    */
@@ -74,7 +74,8 @@ export const SendTerminalResponseSchema: GenMessage<SendTerminalResponse> = /*@_
   messageDesc(file_hypercore_v1_terminal, 2);
 
 /**
- * WorkloadService.Exec for browsers, which cannot stream requests. Implemented in agent/scheduling/forwarding/terminal_service.ts.
+ * Runs interactive commands in workloads for browsers, which cannot use WorkloadService.Exec because they
+ * cannot stream requests. Implemented in agent/scheduling/forwarding/terminal_service.ts.
  *
  * @generated from service hypercore.v1.TerminalService
  */

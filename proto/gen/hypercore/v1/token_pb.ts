@@ -22,7 +22,7 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   name: string;
 
   /**
-   * "read", "operate" or "admin".
+   * The token's role: "read", "operate" or "admin".
    *
    * @generated from field: string role = 2;
    */
@@ -88,7 +88,7 @@ export const ApiTokenSchema: GenMessage<ApiToken> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_token, 0);
 
 /**
- * Value of the record api-token/NAME.
+ * An API token as the cluster stores it, in the record api-token/NAME.
  *
  * @generated from message hypercore.v1.TokenRecord
  */
@@ -99,7 +99,7 @@ export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
   token?: ApiToken | undefined;
 
   /**
-   * SHA-256 of the secret in the token.
+   * SHA-256 of the API token's secret part.
    *
    * @generated from field: bytes secret_hash = 2;
    */
@@ -169,7 +169,8 @@ export const CreateTokenRequestSchema: GenMessage<CreateTokenRequest> = /*@__PUR
  */
 export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & {
   /**
-   * The token itself, which is stored nowhere.
+   * The new API token, including its secret. The cluster stores only a hash, so the token cannot be shown
+   * again.
    *
    * @generated from field: string token = 1;
    */
@@ -261,7 +262,7 @@ export const ReplaceApiKeyRequestSchema: GenMessage<ReplaceApiKeyRequest> = /*@_
  */
 export type ReplaceApiKeyResponse = Message<"hypercore.v1.ReplaceApiKeyResponse"> & {
   /**
-   * Pin of the new key, "sha256//" and base64.
+   * Hash of the API's new TLS public key, with which clients pin it: "sha256//" followed by base64.
    *
    * @generated from field: string pin = 1;
    */

@@ -83,7 +83,8 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   sizeBytes: bigint;
 
   /**
-   * Id, generation and current epoch of the volume; empty for an anonymous volume.
+   * Id of the volume. The next two fields are the generation and the current epoch of its replicated state.
+   * All are empty for an anonymous volume.
    *
    * @generated from field: string id = 5;
    */
@@ -127,7 +128,8 @@ export const TransferredVolumeSchema: GenMessage<TransferredVolume> = /*@__PURE_
  */
 export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   /**
-   * Id of the workload (empty during Take), and the name of the volume to read.
+   * `id` is the workload's id, or empty if the volume is read for a Take call. `volume` is the name of the
+   * volume to read.
    *
    * @generated from field: string id = 1;
    */
@@ -257,8 +259,8 @@ export const HoldRequestSchema: GenMessage<HoldRequest> = /*@__PURE__*/
  */
 export type HoldResponse = Message<"hypercore.v1.HoldResponse"> & {
   /**
-   * Generation (count of starts) for the workload's new instance on the caller. Each Hold call returns a
-   * different one, so it also identifies that call's lease.
+   * Generation (count of starts) that the workload will have when the calling node starts it. Each Hold call
+   * returns a different generation, so RenewHold uses it to identify the call.
    *
    * @generated from field: uint64 generation = 1;
    */
@@ -341,7 +343,7 @@ export const GiveRequestSchema: GenMessage<GiveRequest> = /*@__PURE__*/
  */
 export type GiveResponse = Message<"hypercore.v1.GiveResponse"> & {
   /**
-   * False if the callee keeps the workload, or does not know it.
+   * Whether the callee has handed the workload over. False if it keeps the workload, or does not know it.
    *
    * @generated from field: bool given = 1;
    */
@@ -464,7 +466,8 @@ export const TransferService: GenService<{
     output: typeof HoldResponseSchema;
   },
   /**
-   * Extends the lease that Hold has granted. Fails if the lease has expired.
+   * Extends the time for which a Hold call keeps the workloads stopped. Fails if that time has already
+   * expired.
    *
    * @generated from rpc hypercore.v1.TransferService.Renew
    */

@@ -20,7 +20,7 @@ export const file_hypercore_v1_tunnel: GenFile = /*@__PURE__*/
  */
 export type TunnelRecord = Message<"hypercore.v1.TunnelRecord"> & {
   /**
-   * "wireguard" or "vxlan".
+   * Protocol of the tunnel: "wireguard" or "vxlan".
    *
    * @generated from field: string kind = 1;
    */

@@ -324,7 +324,8 @@ export const ListVolumesResponseSchema: GenMessage<ListVolumesResponse> = /*@__P
  */
 export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   /**
-   * Name of the volume, and of the last workload that mounted it, if the node that does the work knows that.
+   * Name of the volume. The next field names the last workload that mounted it, if the node that does the
+   * work knows that.
    *
    * @generated from field: string volume = 1;
    */
@@ -732,7 +733,8 @@ export const CheckRoomResponseSchema: GenMessage<CheckRoomResponse> = /*@__PURE_
   messageDesc(file_hypercore_v1_volume, 21);
 
 /**
- * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
+ * Value of the record folder/HASH@NODE_ID. It says that a service or workload has kept its data in host
+ * directories on that node.
  *
  * @generated from message hypercore.v1.FolderRecord
  */
@@ -792,8 +794,8 @@ export const VolumeService: GenService<{
     output: typeof ListVolumesResponseSchema;
   },
   /**
-   * Returns only the running operations that List also reports. Cheap enough to be polled; nodes that do not
-   * respond at once are left out.
+   * Returns the operations that are running on volumes, without the rest of List's response. Cheap enough to
+   * be polled. Nodes that do not respond at once are left out.
    *
    * @generated from rpc hypercore.v1.VolumeService.ListOperations
    */

@@ -173,15 +173,17 @@ export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
   cause: string;
 
   /**
-   * Depends on the cause. For "renamed", the new path of the old source. For "hidden", the mount point of the
-   * mount that hides it. For "unmounted", what had been mounted. Empty if unknown.
+   * More detail on what happened to the mount's old source, depending on `cause`. For "renamed", its new
+   * path. For "hidden", the mount point of the mount that hides it. For "unmounted", what had been mounted.
+   * Empty if unknown.
    *
    * @generated from field: string location = 5;
    */
   location: string;
 
   /**
-   * Whether the old source contains files, or might.
+   * Whether the old source, which the container still has mounted, contains files. Also true if that is
+   * unknown.
    *
    * @generated from field: bool has_files = 6;
    */
@@ -202,14 +204,14 @@ export const ReplacedMountSchema: GenMessage<ReplacedMount> = /*@__PURE__*/
  */
 export type VirtualMachine = Message<"hypercore.v1.VirtualMachine"> & {
   /**
-   * "qemu", "cloud-hypervisor" or "firecracker".
+   * The virtual machine monitor: "qemu", "cloud-hypervisor" or "firecracker".
    *
    * @generated from field: string provider = 1;
    */
   provider: string;
 
   /**
-   * "kvm" or "emulation".
+   * How the virtual machine is run: "kvm" or "emulation".
    *
    * @generated from field: string accelerator = 2;
    */
@@ -486,7 +488,7 @@ export type StreamLogsRequest = Message<"hypercore.v1.StreamLogsRequest"> & {
   untilMs?: bigint | undefined;
 
   /**
-   * Adds the time to each chunk.
+   * Whether each chunk of the log includes the time when its lines were written.
    *
    * @generated from field: bool timestamps = 7;
    */
@@ -743,7 +745,8 @@ export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
   args: string[];
 
   /**
-   * Environment, working directory and user, as in ExecStart.
+   * This field and the next two set the command's environment variables, working directory and user, in the
+   * same format as in ExecStart.
    *
    * @generated from field: repeated string env = 3;
    */
@@ -1047,7 +1050,8 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
  */
 export const WorkloadService: GenService<{
   /**
-   * Like ClusterService.Spawn, with progress events; the last event is the result.
+   * Starts a workload, as ClusterService.Spawn does, but streams progress events. The last event is the
+   * result.
    *
    * @generated from rpc hypercore.v1.WorkloadService.Spawn
    */

@@ -661,7 +661,7 @@ export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 1);
 
 /**
- * Says why a service cannot leave the home node of its application. See
+ * Says why a service cannot leave its application's home node, which has the project directory. See
  * agent/scheduling/apps/home_node/staying_services.ts.
  *
  * @generated from message cluster.services.api.HomeTie
@@ -675,7 +675,7 @@ export type HomeTie = Message<"cluster.services.api.HomeTie"> & {
   node: string;
 
   /**
-   * Why the service cannot leave, as a clause for messages, such as "it uses host-gateway".
+   * Why the service cannot leave its home node, as a clause for messages, such as "it uses host-gateway".
    *
    * @generated from field: string reason = 2;
    */
@@ -769,7 +769,7 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   redirects: HttpRedirect[];
 
   /**
-   * Answers 403 instead of forwarding.
+   * If set, the proxy responds to matching requests with 403, and does not forward them to the service.
    *
    * @generated from field: bool is_refused = 7;
    */
@@ -791,7 +791,7 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   removesAuthorization: boolean;
 
   /**
-   * Paths below `path` that are left to other routes.
+   * Paths below `path` that this route does not match, so that other routes handle them.
    *
    * @generated from field: repeated cluster.services.api.HttpPaths excluded = 10;
    */
@@ -1034,8 +1034,8 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   slot: number;
 
   /**
-   * Stable id of the slot, such as "shop.db/1", which a replica passes on to its replacements. Anonymous
-   * volumes are named after this id.
+   * Stable id of the replica's position in its service, such as "shop.db/1". A replica passes this id on to
+   * its replacements. Anonymous volumes are named after it.
    *
    * @generated from field: string slot_id = 4;
    */
@@ -1375,7 +1375,7 @@ export const HealthCheckSchema: GenMessage<HealthCheck> = /*@__PURE__*/
  */
 export type Ulimit = Message<"cluster.services.api.Ulimit"> & {
   /**
-   * Such as "nofile" or "memlock".
+   * Name of the limited resource, such as "nofile" or "memlock".
    *
    * @generated from field: string name = 1;
    */
@@ -1661,8 +1661,8 @@ export const VmSpawnResponseSchema: GenMessage<VmSpawnResponse> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 20);
 
 /**
- * A node's response to a dry run: the figures by which placement chooses among the nodes that could run a
- * workload.
+ * A node's offer to run a workload, sent in response to a dry run. It has the figures by which placement
+ * chooses among the nodes.
  *
  * @generated from message cluster.services.api.Offer
  */
@@ -2212,7 +2212,7 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
   lastStatus: string;
 
   /**
-   * Why the last run was not started.
+   * Why the schedule's last run was not started.
    *
    * @generated from field: string last_problem = 6;
    */
@@ -2340,7 +2340,7 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   version: bigint;
 
   /**
-   * Time of this version, milliseconds since the epoch.
+   * When the node created this version of its state, in milliseconds since the epoch.
    *
    * @generated from field: int64 stated_at_ms = 102;
    */
@@ -2568,7 +2568,7 @@ export type BeaconAttestation = Message<"cluster.services.api.BeaconAttestation"
   nodeId: string;
 
   /**
-   * NODE_IDENTITY, STATE_HASH or WORKLOAD.
+   * What is attested: NODE_IDENTITY, STATE_HASH or WORKLOAD.
    *
    * @generated from field: string attestation_type = 2;
    */
@@ -2806,7 +2806,8 @@ export enum Rank {
   MINORITY = 2,
 
   /**
-   * For an instance: restarted by its node after the node was down, when another node may already have rescheduled it.
+   * The instance's node was down, and has restarted the instance since. Meanwhile, another node may have
+   * rescheduled the workload. This rank applies only to workload instances, never to nodes.
    *
    * @generated from enum value: RANK_RESUMED = 3;
    */

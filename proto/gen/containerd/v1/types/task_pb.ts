@@ -22,7 +22,8 @@ export const file_containerd_v1_types_task: GenFile = /*@__PURE__*/
  */
 export type Process = Message<"containerd.v1.types.Process"> & {
   /**
-   * Empty in the answers of Tasks.List and Tasks.Get for an init process.
+   * Id of the container. For a container's init process, Tasks.List and Tasks.Get leave it empty, and report
+   * the id in `id`.
    *
    * @generated from field: string container_id = 1;
    */

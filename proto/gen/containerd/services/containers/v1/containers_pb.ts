@@ -37,7 +37,7 @@ export type Container = Message<"containerd.services.containers.v1.Container"> &
   image: string;
 
   /**
-   * Can't be changed after creation.
+   * The container's runtime. It cannot be changed after the container was created.
    *
    * @generated from field: containerd.services.containers.v1.Container.Runtime runtime = 4;
    */
@@ -309,7 +309,8 @@ export const Containers: GenService<{
     output: typeof ListContainersResponseSchema;
   },
   /**
-   * Like List, but sends one message per container, so that the message size does not limit their number.
+   * Lists containers with one message per container, so that the maximum message size does not limit the
+   * length of the list.
    *
    * @generated from rpc containerd.services.containers.v1.Containers.ListStream
    */

@@ -375,7 +375,7 @@ export type WriteContentRequest = Message<"containerd.services.content.v1.WriteC
   data: Uint8Array;
 
   /**
-   * Set on COMMIT.
+   * Labels to set on the content when the action is COMMIT.
    *
    * @generated from field: map<string, string> labels = 7;
    */

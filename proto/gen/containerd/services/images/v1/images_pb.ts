@@ -206,7 +206,7 @@ export type DeleteImageRequest = Message<"containerd.services.images.v1.DeleteIm
   name: string;
 
   /**
-   * Whether to respond only after garbage collection has run.
+   * Whether containerd responds only after its garbage collection has freed the image's data.
    *
    * @generated from field: bool sync = 2;
    */

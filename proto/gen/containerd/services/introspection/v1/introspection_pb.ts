@@ -88,7 +88,8 @@ export const PluginSchema: GenMessage<Plugin> = /*@__PURE__*/
   messageDesc(file_containerd_services_introspection_v1_introspection, 2);
 
 /**
- * Has the same wire format as google.rpc.Status.
+ * The error with which a containerd plugin has failed to initialize. It has the same wire format as
+ * google.rpc.Status.
  *
  * @generated from message containerd.services.introspection.v1.InitError
  */
@@ -121,7 +122,7 @@ export type ServerResponse = Message<"containerd.services.introspection.v1.Serve
   uuid: string;
 
   /**
-   * Process id of containerd; 1.7 and later.
+   * Process id of containerd. Reported only by containerd 1.7 and later.
    *
    * @generated from field: uint64 pid = 2;
    */

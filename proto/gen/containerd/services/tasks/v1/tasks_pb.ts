@@ -103,7 +103,7 @@ export type StartRequest = Message<"containerd.services.tasks.v1.StartRequest"> 
   containerId: string;
 
   /**
-   * Empty for the init process.
+   * Id of the exec process to start. Empty to start the container's init process.
    *
    * @generated from field: string exec_id = 2;
    */
