@@ -28,7 +28,7 @@ export interface PathWriters {
   /** Whether a workload may have mounted exactly this path for writing. */
   isMounted: boolean;
   hasUnknownWriters: boolean;
-  /** Whether a writable path is at or below this path. */
+  /** Whether this host path is, or contains, a path that workloads were able to write at some time. */
   containsWritable: boolean;
 }
 

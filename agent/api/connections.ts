@@ -12,7 +12,7 @@ const OPENING_FRACTION = 1 / 8;
 export interface ConnectionsOptions {
   /** Maximum number of open connections. */
   max: number;
-  /** Called for each connection that is closed because of the limit. */
+  /** Called for each connection to the API that is closed because too many connections are open. */
   onRefused?: () => void;
 }
 

@@ -61,8 +61,8 @@ export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
   /**
-   * Resolves once the node has started. Routine measurements wait for it, so that they do not slow the start.
-   * Measurements after a drop in free space do not wait.
+   * Resolves once the node has started. Routine measurements of disk usage wait for this promise, so that
+   * they do not slow the start. Measurements after a drop in free space do not wait.
    */
   started?: Promise<void>;
   /**

@@ -557,8 +557,9 @@ export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
   /** Unique name of the dirty bitmap, `[\w-]{1,64}`. */
   bitmap: string;
   /**
-   * If false, the mirror starts the new dirty bitmap. If true, the mirror drops the previous bitmap, because
-   * all copies of the volume have received the writes that came before the new bitmap.
+   * Selects one of two steps in switching a mirror to a new dirty bitmap, which tracks recently written
+   * blocks. If false, the mirror starts the new bitmap. If true, the mirror drops the previous bitmap,
+   * because all copies of the volume have received the writes that came before the new bitmap.
    */
   isSettled: boolean;
 }

@@ -80,7 +80,7 @@ export interface ForwardedPort extends ContainerPorts {
    * ports are forwarded on all addresses. Loopback addresses are never forwarded.
    */
   hosts?: readonly string[];
-  /** Host ports within the range that are left to other programs. */
+  /** Host ports within this entry's port range that are not forwarded, but left to other programs. */
   except: readonly number[];
   /**
    * IPv4 addresses of the target containers on any node, which are used round-robin. If the list is empty,

@@ -173,7 +173,8 @@ export class CallBackPorts implements Disposable {
       this.#ports.set(purpose, this.#stack.use(Deno.listen({ hostname: bind.host, port })).addr.port);
       return;
     }
-    // The UDP reply must come from the address that the probe was sent to.
+    // Bind to the probed address if possible, because the UDP reply must come from the address that the probe
+    // was sent to.
     const hostname = isAnyAddress(bind.host) && own.includes(host) ? host : bind.host;
     const socket = Deno.listenDatagram({ transport: "udp", hostname, port });
     this.#stack.defer(() => socket.close());

@@ -70,7 +70,8 @@ export const SPAWN_FIELDS: FieldRules = [
         throw denied("use policy key", key, "a policy can have no rules about other workloads");
       }
     },
-    // These fields are unrestricted, because they can only confine the workload further.
+    // A token with a limited scope may set these fields freely, because they can only confine the workload
+    // further.
     ...all("free", "policy capDrop readOnly"),
     // These fields are unrestricted, because they apply only within the workload's own namespaces and private
     // networks.

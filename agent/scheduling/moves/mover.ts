@@ -102,8 +102,8 @@ export class Mover {
       const node = await this.#cluster.place(request, placing);
       changed = node.id;
       if (!node.tookOver) return yield* this.#replace(workload, node, options);
-      // The new node has already stopped the old instance for good, as part of taking over the workload. Only
-      // report the step "stopping".
+      // Report the step "stopping" without stopping anything here. The new node has already stopped the old
+      // instance permanently when it took over the workload.
       yield { id, step: "stopping", node: nodeName };
       yield { id, step: "started", node: node.name };
       const isStopped = await this.#cluster.evict(workload, {

@@ -24,9 +24,9 @@ interface CheckContext extends Pick<PlacerOptions, "nodeId" | "network" | "ident
 }
 
 /**
- * Asks a node whether one of its replicas can safely be stopped for a successor. Throws `precondition` if the
- * node could not start a container afterwards, for example because its disk is full. Other errors are only
- * logged, because the stop or the start will run into them again.
+ * Asks a node whether one of its replicas can safely be stopped in order to be replaced by a new one. Throws
+ * `precondition` if the node could not start a container afterwards, for example because its disk is full.
+ * Other errors are only logged, because the stop or the start will run into them again.
  */
 export async function checkReplacement(
   { nodeId, local, network, identity, log }: CheckContext,

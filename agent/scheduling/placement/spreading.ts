@@ -74,8 +74,8 @@ interface Placing {
   /** Resolves once the placement has chosen a node or has failed. */
   chosen: Promise<void>;
   /**
-   * A key that is the same for replicas which are so alike that a node's offer to run one of them holds for
-   * the others too. Undefined for a replica with data.
+   * Identifies interchangeable replicas. If a node offers to run one replica, the offer also holds for other
+   * replicas with the same `kind`. Undefined for a replica with data.
    */
   kind: string | undefined;
   shared: SharedOffers;

@@ -105,8 +105,8 @@ export function withHome(
     const path = hostPathOf(mount, directories);
     if (path === undefined || belongsToNode(path)) return each;
     if (mount.type !== "bind") return { ...each, leftAt: `${to.node}:${moved(path)}` };
-    // Leave a mount unchanged if it is not tied to a particular node. Its path refers to whichever node runs
-    // the service.
+    // Leave a bind mount unchanged if it is not tied to a particular node. Such a mount uses the path on
+    // whichever node runs the service.
     if (mount.home === "") return each;
     // The name of the node on which the mount's data was left behind, for messages. Say "the former NAME" if
     // the new home node is a different machine with the same name, as can happen after `hypercore recover`.

@@ -57,7 +57,10 @@ export interface ProofBody {
   readonly image_digest: string;
   /** SHA-256 of the spawn request in canonical JSON; see `specObject`. */
   readonly spec_hash: string;
-  /** Runtime, such as `runc`; for a virtual machine with its provider and accelerator, such as `vm/qemu/kvm`. */
+  /**
+   * The workload's runtime, such as `runc`. For a virtual machine, the value includes the provider and the
+   * accelerator, as in `vm/qemu/kvm`.
+   */
   readonly hypervisor_type: string;
   /** CPU limit in thousandths of a CPU; 0 if the workload may use all idle CPUs. */
   readonly milli_cpus: number;

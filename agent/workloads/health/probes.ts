@@ -34,8 +34,8 @@ export interface Probe extends Partial<AsyncDisposable> {
    */
   run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult>;
   /**
-   * Leaves the long-lived shell that runs the check commands running for the next agent, even after this
-   * probe is disposed.
+   * Keeps the shell that runs a container's health check commands alive after this probe is disposed, so that
+   * the next agent process can use the shell.
    */
   detach?(): void;
 }

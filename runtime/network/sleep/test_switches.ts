@@ -26,7 +26,10 @@ const python = ({ netnsPath }: Place, code: string) =>
   run("nsenter", `--net=${netnsPath}`, "python3", "-Sc", `from socket import *\n${code}`);
 const ask = (from: Place, host: string) =>
   python(from, `print(create_connection(("${host}", ${PORT})).recv(99).decode())`);
-/** Accepts `count` connections in the server, and tells each client its address. */
+/**
+ * Accepts `count` connections in the test's server, and sends each client the source address that the server
+ * sees.
+ */
 const answer = (count = 1) =>
   python(
     server,

@@ -42,9 +42,9 @@ export function continued(coverage: Coverage, fromMs: number, visibility: Visibi
 }
 
 /**
- * Marks this node's incident history as possibly incomplete from `fromMs` on, so that this part is fetched
- * from another node. `coverage` lists how much of the cluster the node could see in each period. The result
- * is a copy in which it saw at most a minority from `fromMs` on.
+ * Returns a copy of `coverage`, which lists how much of the cluster this node could see in each period. In
+ * the copy, the node saw at most a minority from `fromMs` on. That marks this part of the node's incident
+ * history as possibly incomplete, so it is fetched from another node.
  */
 export function doubted(coverage: Coverage, fromMs: number): Coverage {
   const later = [

@@ -46,8 +46,8 @@ export class StoppedServices {
   }
 
   /**
-   * Returns the image of each service that stays stopped after the restore. Includes completed services,
-   * because `up` and `start` would run them again.
+   * Returns the image of each service that stays stopped after a restore, because its image differs from the
+   * one in the backup. Includes completed services, because `up` and `start` would run them again.
    */
   images(): RunImage[] {
     const lasting = this.#differing().filter(({ isDesired }) => isDesired);

@@ -241,8 +241,9 @@ function* reconcile(
     const { mirror, stamp } = answer;
     const isEqual = answer === newest ||
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
-    // Skip a mirror that has missed writes. Overwriting makes it unusable for a while, so that may happen
-    // only after it has been removed from the volume's list of in-sync mirrors.
+    // Skip a mirror that has missed writes, instead of overwriting it with the primary's data. A mirror is
+    // unusable while it is overwritten, so it must first be removed from the volume's list of in-sync
+    // mirrors.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
     // Whether the mount must wait until this mirror has been compared with the primary's copy, even if that
     // is slow. It must if `min_copies` needs the mirror, or after a repeated file system error. Without the

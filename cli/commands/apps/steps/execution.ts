@@ -75,7 +75,10 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     for (const each of this.#plans) await awaitCopies(each);
   }
 
-  /** Prints what would happen to each application if a node died, and the summary of the notes. */
+  /**
+   * Prints what would happen to each deployed application if a node died. Then prints a summary of the notes
+   * that the deployment has collected.
+   */
   async report(code: number): Promise<void> {
     const [{ api, io }] = this.#plans;
     for (const { project, notes } of this.#plans) {
