@@ -35,7 +35,7 @@ const OWN_STATE_DIR = /^\/run\/hypercore($|[-/])/;
  * Something that an agent has left on the machine, such as a network interface, a firewall table or a cgroup.
  */
 export interface HostLeftover {
-  /** Kind and name for the user, such as `address 192.168.127.1`. */
+  /** Kind and name of this leftover as shown to the user, such as `address 192.168.127.1`. */
   name: string;
   /** Removes this leftover from the machine. Throws an Error with the reason. */
   remove(): Promise<unknown>;

@@ -243,7 +243,7 @@ async function* inPieces(body: AsyncIterable<Uint8Array>, wait: () => Promise<vo
   }
 }
 
-/** Access rule for calls of unknown methods. */
+/** The role and scope that a token needs to call an API method that this agent does not know. */
 const UNKNOWN = { role: "read", scope: "any" } as const;
 
 const REFUSAL_CODES: Readonly<Record<AccessRefusal["kind"], Code>> = {

@@ -277,8 +277,8 @@ export interface SleepingWorkloads {
    */
   hold(address: string, onRequest: () => void): Promise<WorkloadActivity>;
   /**
-   * Forwards the held requests as soon as the workload accepts connections. `to` is the workload's new address; absent if
-   * unchanged.
+   * Forwards the requests that {@linkcode hold} has held back for the workload at `address`, as soon as the
+   * workload accepts connections. `to` is the workload's new address; absent if unchanged.
    */
   release(address: string, to?: string): Promise<void>;
   /**

@@ -49,8 +49,8 @@ export interface Scope {
    */
   owns(name: string): boolean;
   /**
-   * Throws `denied` unless the name of a volume, network or secret is in the scope, and belongs to no
-   * application that has the grant of Docker's socket.
+   * Throws `denied` unless the token may use a volume, network or secret. The name must be in the token's
+   * scope, and must not belong to an application that was granted access to Docker's socket.
    */
   requireResource(kind: "volume" | "network" | "secret", name: string): void;
   /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */

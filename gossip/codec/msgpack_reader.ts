@@ -25,7 +25,7 @@ export class MsgpackReader {
   bytes: Uint8Array = NO_BYTES;
   /** Offset of the next byte. */
   at = 0;
-  /** Offset after the last byte. */
+  /** Offset in `bytes` just after the last byte to read. */
   end = 0;
   #view = new DataView(NO_BYTES.buffer);
   readonly #strings: StringCache | undefined;

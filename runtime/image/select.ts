@@ -21,8 +21,8 @@ export interface DocumentSource {
   document(descriptor: Descriptor): Promise<Document>;
   config(manifest: Manifest): Promise<Uint8Array>;
   /**
-   * Whether the source may contain a manifest without the manifest's blobs. Docker and containerd export such
-   * manifests for the platforms that they have not pulled.
+   * Whether this image source may contain a manifest without the manifest's blobs. Docker and containerd
+   * export such manifests for the platforms that they have not pulled.
    */
   isSparse?: boolean;
 }

@@ -48,7 +48,7 @@ export class AbortScope implements Disposable {
     return this.#controller.signal;
   }
 
-  /** Removes the listeners from the sources and stops the timer. */
+  /** Stops listening to the source signals, and cancels the timeout. */
   [Symbol.dispose](): void {
     clearTimeout(this.#timer);
     for (const source of this.#sources) source.removeEventListener("abort", this.#abort);

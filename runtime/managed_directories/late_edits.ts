@@ -66,14 +66,17 @@ export interface EditSearch {
   sinceMs: number;
   /** Absolute path of the file to which the list of changed paths is written. */
   list: string;
-  /** Absolute path of an earlier list of changed paths, which is merged into the result. */
+  /**
+   * Absolute path of a file that lists the changed paths from an earlier search. Those paths are merged into
+   * the new list.
+   */
   earlier?: string;
   /**
    * Whether to list only paths with a new modification time, and ignore renames and attribute changes. For
    * the top directory of the search, these are always ignored.
    */
   ignoresRenames?: boolean;
-  /** Names at the top of the directory that are not searched. */
+  /** Names of the entries directly in the searched directory that the search skips. */
   skipped: readonly string[];
   signal: AbortSignal;
 }

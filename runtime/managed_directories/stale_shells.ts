@@ -24,7 +24,7 @@ export async function evictShells(tree: string): Promise<void> {
   await renew(tree, [...paths]);
 }
 
-/** Moves files back into a tree if {@linkcode evictShells} crashed while it was moving them. */
+/** Moves files back into the directory `tree` if {@linkcode evictShells} crashed while it was moving them. */
 export function repairTree(tree: string): Promise<void> {
   return renew(tree, []);
 }

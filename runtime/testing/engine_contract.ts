@@ -208,7 +208,7 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     assert.deepEqual([status, address, labels], ["no-task", undefined, { k: "v" }]);
     assert.ok((await engine.metrics(a)).isLast);
     const ended = { follow: true, writerEnded: AbortSignal.abort() };
-    for await (const _ of engine.logs(a, ended)); // following the log must end without an abort
+    for await (const _ of engine.logs(a, ended)); // The log's writer has ended, so this loop must finish by itself although it follows the log.
     assert.deepEqual(Object.values(await engine.collectGarbage()).filter((count) => count > 0), []);
     const again = await engine.restart(a);
     assert.ok(again.status === "running" && again.address !== undefined);

@@ -53,7 +53,7 @@ export class UnreadClient implements Disposable {
     return length === null ? undefined : into.subarray(0, length);
   }
 
-  /** Reads until the connection is closed. */
+  /** Reads and discards all data until the connection is closed. */
   async drain(): Promise<void> {
     while (await this.read(1 << 20) !== undefined);
   }

@@ -266,7 +266,7 @@ export async function* readAhead(conn: Pick<Deno.Conn, "read">): AsyncGenerator<
         buffer = new Uint8Array(BUFFER_BYTES);
         [start, end] = [0, 0];
       }
-      const count = await conn.read(buffer.subarray(end)).catch(() => null); // the connection was lost
+      const count = await conn.read(buffer.subarray(end)).catch(() => null); // A read error means that the connection was lost. Treat it as the end of the stream.
       if (count === null) isDone = true;
       else end += count;
       change();

@@ -362,7 +362,7 @@ export class HopConnection implements Connection, Watched {
     }
   }
 
-  /** Waits for the first data of a stream. */
+  /** Waits for the first bytes of the request that another node's proxy sends on a new stream. */
   async #awaitRequest(stream: MuxStream, source: Source, occupant: PooledConnection): Promise<void> {
     const opening = occupant.connection = new Opening(stream, this.options.context);
     this.#served.set(stream, opening);

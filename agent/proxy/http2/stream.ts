@@ -353,7 +353,10 @@ export class Http2Stream implements Watched {
     if (this.#aborted) throw new DOMException("The client is gone", "AbortError");
   }
 
-  /** Finishes the stream and releases the upstream connection. Later calls have no effect. */
+  /**
+   * Finishes this HTTP/2 stream: cancels its deadline, counts the request, and calls `onEnd`. Later calls
+   * have no effect.
+   */
   #end(): void {
     if (this.#ended) return;
     this.#ended = true;

@@ -33,7 +33,7 @@ export class Zone {
   /** Cache of the results of {@linkcode targets}, by caller. */
   readonly #targets = new Map<string, readonly DnatTarget[]>();
 
-  /** `members` are the members of all networks in the zone. */
+  /** Builds the DNS zone from `members`, the workloads of all private networks that the zone covers. */
   constructor(members: ReadonlySet<NetworkMember>, book?: BookOptions) {
     this.#members = members;
     const oldestFirst = [...members].sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
@@ -104,8 +104,8 @@ export class Zone {
   }
 
   /**
-   * Returns the container that each virtual address routes to for a caller. Omits addresses without a running
-   * container.
+   * Returns the container that each virtual address routes to when the workload `caller` connects to it.
+   * Omits addresses without a running container.
    */
   targets(caller: Caller): readonly DnatTarget[] {
     const key = `${caller.application} ${caller.revision} ${caller.role}`;

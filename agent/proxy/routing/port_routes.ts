@@ -57,7 +57,10 @@ export class PortRoutes {
     decide: hostOfDomain,
   });
   readonly #owners = new Claims<Claim, Target>({ compare: compareClaims, decide: ([{ target }]) => target });
-  /** Number of targets on the port. `#http2` counts the targets that speak HTTP/2. */
+  /**
+   * Number of workloads and services that the proxy routes to on this port. `#http2` counts those that speak
+   * HTTP/2.
+   */
   #targets = 0;
   #http2 = 0;
 

@@ -276,8 +276,9 @@ export class LocalWorkloads {
   }
 
   /**
-   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode
-   * Undelivered} 503 if the request cannot get a pool slot, or is evicted.
+   * Calls `start`, and counts the request as waiting for a sleeping or starting workload until the returned
+   * promise settles. Throws {@linkcode Undelivered} 503 if too many requests are waiting, so that this one is
+   * refused or evicted.
    */
   async #wait<T>(
     { address, attempt, state }: { address: string; attempt: Attempt; state: "asleep" | "starting" },

@@ -75,7 +75,7 @@ interface Failover {
   fallback: number;
   /** Ids of the replicas that have failed. */
   replicas: Set<string>;
-  /** Set once an attempt has failed for a reason that may be temporary. */
+  /** Why an attempt to send the request has failed. Set only after a failure that may be temporary. */
   reason?: Retry["reason"];
   wasDropped?: boolean;
 }

@@ -68,7 +68,7 @@ export interface Spread extends Disposable {
   exceeded(nodeId: string, limit: SiblingLimit): boolean;
 }
 
-/** A placement in progress. */
+/** A replica that this node is currently placing on a node of the cluster. */
 interface Placing {
   nodeId?: string;
   /** Resolves once the placement has chosen a node or has failed. */

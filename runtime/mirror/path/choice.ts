@@ -54,7 +54,10 @@ export const NO_FUSE_CONTROL: Blocker = {
     "its node's QEMU needs one write at a time, and that limit cannot be set in the fusectl file system",
 };
 
-/** Returns the reason for slower commits if a peer cannot make each write durable before acknowledging it. */
+/**
+ * Returns the explanation for slower mirrored writes when the mirror `peerId` cannot make each write durable
+ * before acknowledging it.
+ */
 export function slowPeer(peerId: string): Blocker {
   return { peerId, reason: `a mirror has a file system that ${REFUSES_FLAG}` };
 }

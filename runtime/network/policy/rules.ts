@@ -74,7 +74,10 @@ const COPIED_KEYS = new Set(
 export interface Uplink {
   /** The source addresses, in CIDR notation. */
   source: string;
-  /** Packet mark of the connections that use these addresses, by which their packets are routed. */
+  /**
+   * Firewall mark of the connections that use the addresses in `source`. Their packets are routed by this
+   * mark.
+   */
   mark: number;
 }
 

@@ -372,7 +372,7 @@ export interface KnownState extends StateVersion {
   /** Tombstones in the last update. Stored because `signature` covers them. */
   tombstones: readonly Tombstone[];
   signature: string;
-  /** Whether the signature was verified. */
+  /** Whether `signature`, the node's signature over its state, was verified. */
   isVerified: boolean;
 }
 

@@ -24,7 +24,7 @@ export interface LabNode {
   kill(): void;
 }
 
-/** Certificate authority that replaces the in-memory {@linkcode FakeAuthority}. */
+/** A certificate authority that a test can use in place of the in-memory {@linkcode FakeAuthority}. */
 export interface RemoteAuthority {
   directory: string;
   fetch(url: string, init: RequestInit): Promise<Response>;

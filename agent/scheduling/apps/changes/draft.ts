@@ -29,7 +29,7 @@ import { baseOf, type Current, currentOf, inheritedNamesOf, servicesOf } from ".
 import { type NextRevision, nextRevision } from "./next_revision.ts";
 import { listedAsBefore, listingWarnings } from "./listing.ts";
 
-/** A change that has been computed and checked for data loss, but not stored. */
+/** A change to an application that has been computed and checked for data loss, but not stored yet. */
 export interface Draft extends NextRevision, Pick<Plan, "changes"> {
   /** Name of the application. */
   name: string;

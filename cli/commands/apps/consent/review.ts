@@ -1,4 +1,7 @@
-/** Compares what a project asks for with what the user has allowed. Changes nothing. */
+/**
+ * Compares the access to the host that a Compose project asks for with what the user has consented to.
+ * Changes nothing.
+ */
 
 import { dirname } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";

@@ -17,7 +17,7 @@ import { sizeOf } from "./sizes.ts";
 
 /** A row of the plan, and an entry of `paths` in the result of `deploy --json`. */
 export interface ShownPath extends Pick<PathRow, "kind" | "path" | "isReadOnly" | "hasCopy" | "obstacle"> {
-  /** The target of the path. Absent unless symbolic links redirect it. */
+  /** The path that `path` resolves to through symbolic links. Absent if no link redirects it. */
   readonly realPath?: string;
   readonly services: readonly string[];
   /** Total size of the files, in bytes. Absent if they are not on this machine. */

@@ -248,8 +248,8 @@ export function sourceOf(
     ));
   }
   const running = containers.filter(({ State }) => State.Running);
-  // Clear the flags that name paths and services of the project in the working directory, because they do not
-  // apply to this other project.
+  // This is not the project in the working directory. Clear the command-line flags that name paths and
+  // services, because the user meant them for that project.
   const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
   return {
     options: {

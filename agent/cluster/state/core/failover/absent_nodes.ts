@@ -114,7 +114,10 @@ export class AbsentNodes {
     for (const nodeId of new Set([...this.#nodes.keys(), ...requests.nodeIds()])) this.#update(nodeId);
   }
 
-  /** Re-evaluates nodes after a change of their reachability, or their removal from the membership. */
+  /**
+   * Updates the tracking of absent nodes after the nodes in `views` have become reachable or unreachable, or
+   * were removed from the cluster.
+   */
   changed(views: readonly NodeView[]): void {
     for (const { id, deadMs } of views) this.#update(id, deadMs);
   }
