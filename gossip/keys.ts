@@ -63,7 +63,7 @@ export async function rotateKey(
 export interface KeyResult {
   /** Whether every alive member succeeded. */
   ok: boolean;
-  /** Number of alive members at the start of the operation. */
+  /** Number of members that were alive when the operation on the gossip keys started. */
   members: number;
   answers: number;
   /** Names of the alive members that have not responded. */

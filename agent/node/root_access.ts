@@ -89,7 +89,9 @@ export class RootAccess {
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
   }
 
-  /** Returns the entries for devices and privileges, among `wanted`, that the application lacks on this node. */
+  /**
+   * Returns those of the `wanted` devices and privileges that this node has not granted to the application.
+   */
   missingGrants(wanted: readonly string[]): string[] {
     return this.#allowlist.recordedRefusals(wanted, this.application);
   }

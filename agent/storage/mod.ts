@@ -179,8 +179,8 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
    */
   outdatedVolumes(): string[];
   /**
-   * Loads the restores that the previous agent left unfinished. Call the returned function after joining the
-   * cluster; it lets workloads mount volumes.
+   * Loads the volume restores that were unfinished when the agent last stopped. Call the returned function
+   * after joining the cluster; it lets workloads mount volumes.
    */
   prepareJoin(): Promise<() => Promise<void>>;
   /** Periodically deletes unused images and the data left by failed moves, until the agent stops. */

@@ -151,8 +151,8 @@ export class TaskNamespace implements AsyncDisposable {
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
-    // The runtimes that support user namespaces are exactly those that run containers on the host's kernel,
-    // so one flag gives both values.
+    // `hasUserNamespaces` also tells whether the container runs on the host's kernel, because only runtimes
+    // that use the host's kernel support user namespaces.
     const options = { snapshot, application, isFiltered, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
     // The user ids must fit into the user namespace even for a virtual machine, because virtiofsd accesses

@@ -13,7 +13,10 @@ const RETRY_BACKOFF = { firstMs: 20, maxMs: 500 };
 
 export interface RetryWhileUnavailableOptions {
   signal?: AbortSignal;
-  /** Time limit for retries, in milliseconds; {@linkcode CONTAINERD_ABSENCE_MS} by default. */
+  /**
+   * How long to keep retrying while containerd does not respond, in milliseconds. The default is {@linkcode
+   * CONTAINERD_ABSENCE_MS}.
+   */
   absenceMs?: number;
 }
 

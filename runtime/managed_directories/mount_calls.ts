@@ -13,7 +13,7 @@ const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x400
 const ENOSPC = 28;
 const NONE = new Uint8Array(1);
 
-/** A name in an opened directory. */
+/** A directory entry, identified by its opened parent directory and its name. */
 export interface Entry {
   parent: ForeignFile;
   name: string;

@@ -142,8 +142,8 @@ export class PlainCopy implements Disposable {
 
   /**
    * Copies the volume's remaining changes to the staging directory, after the workloads have stopped. If the
-   * destination is a managed directory, access to it fails from now on. Throws `precondition` if programs
-   * still write there.
+   * copy will replace a managed directory, access to that directory fails from now on. Throws `precondition`
+   * if programs still write to that directory.
    */
   async finish(signal: AbortSignal): Promise<void> {
     await this.#seal();

@@ -61,7 +61,8 @@ export interface Enrolment {
   /** Address of the member that sent the keys and records. */
   address: HostPort;
   /**
-   * IP address of this node at which the member was asked to probe the ports. Only set for a joining node.
+   * IP address at which this node asked an existing member to test whether this node's ports are reachable.
+   * Set only when this node joins the cluster.
    */
   ownHost?: string;
   /** Warnings about features that will not work because of closed ports, each with the remedy. */

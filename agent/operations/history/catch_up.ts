@@ -14,7 +14,7 @@ const SOURCES = 3;
 /** Number of failed calls after which a node is not asked again until there is a new gap in the history. */
 const MAX_ATTEMPTS = 3;
 const CALL_MS = 60_000;
-/** Number of events or incidents in one response. */
+/** Number of events or incidents in one response to a node that fetches missing history. */
 const BATCH = 500;
 
 export interface CatchUpOptions {

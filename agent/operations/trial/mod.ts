@@ -50,7 +50,7 @@ export class ContainerTrial implements AsyncDisposable {
     if (performance.now() >= this.#reusedUntilMs) {
       this.#running ??= this.#run().finally(() => this.#running = undefined);
       using patience = new AbortScope([], { timeoutMs: waitMs });
-      await untilAborted(this.#running, patience.signal).catch(() => {}); // rejects only on the timeout; the previous test container's result is then returned
+      await untilAborted(this.#running, patience.signal).catch(() => {}); // Ignore the timeout of this wait. The result of the previous test container is then returned.
     }
     return this.#failure;
   }

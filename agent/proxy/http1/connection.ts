@@ -264,8 +264,8 @@ export class Http1Connection implements Connection, Watched {
     const bodyBytes = isWhole ? request.contentLength : 0;
     const length = headLength + bodyBytes;
     if (isWhole) putBytes(out, headLength, source.buffer, headEnd, headEnd + bodyBytes);
-    // Saves a copy of the original request head, because the next read may overwrite it, and a retry needs it
-    // to apply the rules again.
+    // Save the client's original request line and headers. The next read may overwrite them, and a retry
+    // needs them to apply the routing rules again.
     putBytes(out, length, source.buffer, source.start, headEnd);
     source.start = headEnd + bodyBytes;
     this.#requestEnd = CONSUMED;

@@ -43,7 +43,7 @@ export class Http1Router {
   #readBy?: TrustedProxies;
   #origin: HopField;
   #hopLine = NOTHING;
-  /** Cookies of the last request for a sticky service. */
+  /** Cookies of the latest request to a service with sticky sessions. */
   #cookies = "";
   #responseEdits?: HeaderEdits;
 

@@ -250,8 +250,8 @@ class Capture {
       await inTime(allPaused, pause.signal);
       await this.#requireOnly(users, this.#directories);
     };
-    // Wait until all nodes are ready to pause, so that a health check or a restart on one node does not
-    // prolong the pause on another.
+    // Waits until every node in this backup is ready to pause its workloads. Otherwise, a health check or a
+    // restart on one node could keep the workloads on another node paused for longer.
     const allIdle = (limit: AbortSignal) => untilAborted(this.#barrier(), limit);
     if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
     else await allIdle(signal).then(() => paused(signal));
@@ -274,7 +274,7 @@ class Capture {
     // for too long.
     const held = stack.move();
     this.#disturbed = Promise.all(watched.map(async ({ volume, watch }) => {
-      const changes = await watch.end().catch(() => undefined); // Ignore a failure to list the changes, for example on a disk that cannot be watched.
+      const changes = await watch.end().catch(() => undefined); // Ignore a failure to list the changed files, for example on a disk that cannot be watched.
       return changes !== undefined && changes.files.size + changes.replaced.size > 0 ? [volume] : [];
     })).then((names) => names.flat()).finally(() => held.dispose());
   }

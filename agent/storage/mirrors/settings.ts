@@ -204,7 +204,8 @@ export class SettingsManager {
     },
   ): Promise<string[]> {
     const { groups, directories, files, manager } = this.#context;
-    // Wait first, because this node may still be completing a conversion from an earlier attempt.
+    // First wait for any conversion of the volume, between a plain directory and a disk image, that an
+    // earlier attempt has left running on this node.
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);

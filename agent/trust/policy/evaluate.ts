@@ -20,7 +20,10 @@ export interface RankedNode {
 
 /** Node that is not eligible to run the workload. */
 export interface RefusedNode extends RankedNode {
-  /** Reasons for the refusal. They include the violations by the request itself, which apply to every node. */
+  /**
+   * Why this node may not run the workload. Includes the policy violations of the request itself, which apply
+   * to every node.
+   */
   reasons: readonly Violation[];
 }
 

@@ -36,7 +36,7 @@ export interface ProofBody {
   readonly prev: string;
   /** Time of the proof, milliseconds since the epoch; never decreases within a log. */
   readonly at_ms: number;
-  /** Start of the run, milliseconds since the epoch. */
+  /** When this run of the workload started, in milliseconds since the epoch. */
   readonly started_at_ms: number;
   /** Duration of the run in milliseconds, measured with a monotonic clock. */
   readonly wall_ms: number;

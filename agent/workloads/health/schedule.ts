@@ -144,7 +144,8 @@ export class HealthSchedule {
     if (this.#status === "starting" && isInStartPeriod) {
       return backoffMs(this.#checks, { firstMs: FIRST_CHECK_MS, maxMs: startIntervalMs });
     }
-    // Jitter, so that workloads that were started together are not always checked at the same time.
+    // Randomize the delay after the workload leaves the status "starting", so that workloads that were
+    // started together do not always run their health checks at the same time.
     return before === "starting" && this.#status !== before
       ? intervalMs * (1 + this.#random()) / 2
       : intervalMs;

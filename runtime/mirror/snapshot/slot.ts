@@ -93,8 +93,8 @@ export class Slot {
   }
 
   /**
-   * Removes the snapshot's filter and its export from this slot, by undoing whichever setup steps were
-   * completed.
+   * Removes the QEMU block nodes and the NBD export that were added to take a snapshot. Also works if only
+   * some of them were added.
    */
   async clear(monitor: Monitor): Promise<void> {
     await deleteExports(monitor, (id) => id === this.probe);

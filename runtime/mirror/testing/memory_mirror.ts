@@ -41,7 +41,10 @@ export class MemoryMirror implements Mirror {
   /** The version stamp that the copy had when its simulated NBD export was last closed. */
   #firstStamp: Stamp | undefined;
 
-  /** `hasHeartbeat` reports whether a primary's writes reach the export that has the given key. */
+  /**
+   * Creates a simulated mirror for a volume's copy. `hasHeartbeat` reports whether the primary's writes reach
+   * the NBD export with the given key.
+   */
   constructor(copy: Copy, hasHeartbeat: (key: string) => boolean) {
     this.#hasHeartbeat = hasHeartbeat;
     this.#copy = copy;

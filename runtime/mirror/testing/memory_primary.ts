@@ -38,7 +38,7 @@ interface Copy {
 interface Mount {
   /** The mirrors that must acknowledge each write. */
   links: PeerLink[];
-  /** Whether the set of mirrors in `links` is being replaced. */
+  /** Whether the list of mirrors that must acknowledge each write (`links`) is being replaced right now. */
   isChanging: boolean;
   /**
    * The channels to the mirrors that are being resynced, by mirror id. These mirrors receive writes, but do

@@ -100,8 +100,8 @@ async function iptablesChains(
 ): Promise<BaseChain[]> {
   const chains = families.map(async (family) => {
     const program = `${tool.replace("ip", family)}-save`;
-    // The listing fails for a table with rules that only nft understands, and if the kernel modules are
-    // missing.
+    // Listing the iptables rules fails if a table has rules that only nft understands, or if the kernel
+    // modules are missing.
     const listing = await output(run, program).catch((error) => {
       log.warn("cannot list the rules of iptables", { program, reason: reasonOf(error) });
       return "";

@@ -105,8 +105,8 @@ export class FindingList implements AsyncDisposable {
   }
 
   /**
-   * Adds backup times to the snapshot, for the volumes selected by `interest`. Uses only the nodes that
-   * respond in time.
+   * Adds the times of volume backups to `snapshot`, a view of the cluster's state. Covers the workloads that
+   * `interest` selects, and ignores nodes that do not respond in time.
    */
   async #addBackups(
     snapshot: Snapshot,

@@ -36,7 +36,10 @@ export interface Candidate {
 
 /** The primary's view of the nodes and copies, from which it plans where to place the copies. */
 export interface PlacementView {
-  /** The candidate nodes. The order is the same for all volumes that fail over together. */
+  /**
+   * The nodes that could store a copy of the volume. Their order is the same for all volumes that fail over
+   * together.
+   */
   candidates: readonly Candidate[];
   /**
    * Ids of the volume copies that can never be used again. A copy is unusable if its node was revoked or has

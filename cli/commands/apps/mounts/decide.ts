@@ -82,8 +82,8 @@ export interface PathRow {
    */
   readonly folder?: string;
   /**
-   * Whether the path is a bind mount on its own node, while services on other nodes get a copy of its files
-   * from the last deployment.
+   * Whether services on other nodes get a copy of the path's files from the last deployment, while services
+   * on the node that has the path get a bind mount.
    */
   readonly hasCopy: boolean;
   /** Why the path stays a plain bind mount although its services request mirrors or backups. */

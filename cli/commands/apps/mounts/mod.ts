@@ -51,7 +51,7 @@ export interface MountPlan {
   readonly wanted: Protection;
   /** The directories that this deployment converts to managed directories. */
   readonly newDirectories: readonly string[];
-  /** Missing host paths that the deployment creates. */
+  /** Mounted host paths that do not exist yet, and that the deployment will create. */
   readonly missing: readonly string[];
   readonly allowances: readonly Allowance[];
   /** The grants, other than host paths, that root gives with this deployment. */

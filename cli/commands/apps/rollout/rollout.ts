@@ -39,7 +39,7 @@ export interface Rollout {
    * Otherwise the rollout continues in the cluster.
    */
   isUndone?: boolean;
-  /** Further fields for `--json`. */
+  /** Fields to add to the rollout's result in the `--json` output. */
   fields?: Record<string, unknown>;
 }
 
