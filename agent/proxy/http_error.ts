@@ -91,7 +91,7 @@ export class HttpError extends Error {
    * no effect, and no part of its body was lost.
    */
   retry?: Retry;
-  /** Fields that the request's rule adds to the response. */
+  /** Header fields that the matching routing rule adds to this error's response. */
   headers: readonly Header[] = [];
 
   constructor(readonly status: OwnStatus, reason: string, options: HttpErrorOptions = {}) {

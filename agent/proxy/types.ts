@@ -306,8 +306,8 @@ export interface Proxy extends AsyncDisposable {
    */
   readonly unattendedMs?: number;
   /**
-   * Makes the proxy ignore further changes. A stopping agent loses its view of the cluster, and the proxy
-   * must keep the last complete view.
+   * Makes the proxy keep its current routes and ignore further changes. A stopping agent loses its view of
+   * the cluster, and the proxy must keep the last complete view.
    */
   freeze?(): void;
   /**

@@ -86,7 +86,10 @@ interface Measured {
    * changed, the workload may have run and written files since.
    */
   version?: number;
-  /** The measurement in progress. `beganMs` is infinite while it is still queued. */
+  /**
+   * The workload's disk usage measurement that is in progress. `beganMs` is infinite while the measurement is
+   * still queued.
+   */
   pending?: { beganMs: number; canceled: AbortController };
   /** End time and duration of the last measurement, in milliseconds. Absent before the first. */
   last?: { atMs: number; tookMs: number; hasFailed: boolean };

@@ -91,7 +91,10 @@ export interface Hold extends Successor {
    * The number changes if that agent restarts. Absent if that agent was not considered alive.
    */
   incarnation?: bigint;
-  /** Cancels the timer that restarts the workload here if the move's lease is not renewed. */
+  /**
+   * Cancels the timer that restarts the workload on this node if the destination of its move stops renewing
+   * the lease.
+   */
   cancel(): void;
 }
 

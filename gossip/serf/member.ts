@@ -53,6 +53,6 @@ export interface MemberInfo {
   readonly versions: readonly number[];
 }
 
-/** Status of a member, as text for the application. */
+/** Status of a Serf member, as text. */
 export type MemberStatusName = "none" | "alive" | "leaving" | "left" | "failed";
 const STATUS_NAMES: readonly MemberStatusName[] = ["none", "alive", "leaving", "left", "failed"];

@@ -133,7 +133,7 @@ function other(selection: RuntimeSelection): RuntimePlan {
  */
 const GVISOR_PLATFORMS = ["systrap", "ptrace", "kvm"] as const;
 
-/** Capabilities of the installed runsc. */
+/** What the installed version of gVisor (runsc) supports. */
 export interface GvisorHost {
   /** Whether the shim `containerd-shim-runsc-v1` is on PATH. */
   hasShim: boolean;

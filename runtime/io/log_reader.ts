@@ -34,7 +34,9 @@ export interface ReadLogOptions {
    * stops growing.
    */
   writerEnded?: AbortSignal;
-  /** Returns the offset at which reading ends, or Infinity as long as that is unknown. */
+  /**
+   * Returns the offset in the log at which to stop reading, or Infinity as long as that offset is unknown.
+   */
   limit?: () => number;
   /** Called when trimming has discarded data that this reader had not read yet. Receives the number of lost bytes. */
   onGap?: (bytes: number) => void;

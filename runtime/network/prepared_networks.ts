@@ -24,7 +24,10 @@ const PREFIX = "ready--";
 export interface PreparedNetworksOptions {
   /** Whether the networks are for containers with user namespaces. */
   hasUserNamespace: boolean;
-  /** Creates a network. Must roll back if this fails. */
+  /**
+   * Creates a container network with the given id. If that fails, this function must remove whatever it has
+   * created.
+   */
   create: (id: string, signal: AbortSignal) => Promise<unknown>;
   remove: (id: string) => Promise<void>;
   log: Log;

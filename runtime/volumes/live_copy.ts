@@ -52,7 +52,10 @@ export interface StagedCopy extends Disposable {
 }
 
 export interface LiveCopyOptions {
-  /** Absolute path of the target directory. It must exist, and nothing else may write to it. */
+  /**
+   * Absolute path of the directory into which the files are copied. It must exist, and nothing else may write
+   * to it.
+   */
   target: string;
   /**
    * An ancestor directory of `target`. Set it if the path from this ancestor to `target` might contain

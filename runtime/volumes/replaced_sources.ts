@@ -54,7 +54,7 @@ export interface MountTables {
 
 /** The task of a running container. */
 interface Task extends MountTables {
-  /** The task's root directory, such as /proc/PID/root. */
+  /** Path at which the host sees the running container's root directory, such as /proc/PID/root. */
   root: string;
   /** Start time of the task, in milliseconds since the epoch. */
   startedAtMs: number;

@@ -46,8 +46,8 @@ export interface PutOptions {
    */
   replaces?: RecordVersion;
   /**
-   * Set if the value is derived from a record that a revoked node wrote and that no operator has confirmed.
-   * It is the id of that node. The new record then needs confirmation too.
+   * Id of a revoked node, if the value being written is derived from a record that this revoked node wrote
+   * and that no operator has confirmed. An operator must then confirm the new record too.
    */
   revokedWriter?: string;
   /**

@@ -149,7 +149,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return this.#relayed.some((each) => each.hostPort === hostPort && each.protocol === protocol);
   }
 
-  /** Opens and closes ports; calls must not overlap. Returns the ports that could not be opened. Throws `failed`. */
+  /**
+   * Opens and closes this node's published ports to match the given table. Returns the ports that could not
+   * be opened. Calls must not overlap. Throws `failed`.
+   */
   async apply({ served, publishers, httpPorts, workloads }: PortTable): Promise<PortFailure[]> {
     this.#httpPorts = httpPorts;
     if (served !== undefined && !this.#isDisposed) await this.#forward(served, publishers);

@@ -187,7 +187,10 @@ export class TargetRepository implements AsyncDisposable {
     return fromJsonString(SavedClusterSchema, json, { ignoreUnknownFields: true });
   }
 
-  /** Stores a file of the working directory as a snapshot. */
+  /**
+   * Backs up one file of the working directory to the offsite repository, as a restic snapshot with the given
+   * tags.
+   */
   async writeFile(name: string, tags: readonly string[]): Promise<void> {
     await this.#backUp([name], tags);
   }
@@ -369,8 +372,8 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   /**
-   * Wraps a command in a sandbox if it restores files, or if the target is a local directory, in which others
-   * may have left symbolic links.
+   * Wraps a restic command in a sandbox if it restores files, or if the offsite repository is in a local
+   * directory, where others may have left symbolic links.
    */
   async #confined(
     command: Command,

@@ -25,7 +25,8 @@ export class HopMembers {
   }
 
   /**
-   * Reports whether a peer is still a member, and still has the certificate with which it was authenticated.
+   * Reports whether the node at the other end of a proxy-to-proxy connection is still a cluster member, and
+   * still has the certificate with which it was authenticated.
    */
   has({ node, cert }: HopPeer): boolean {
     return this.#certificates.get(node) === cert;

@@ -23,7 +23,10 @@ export type HostCalls = ProxyCalls & Pick<ProxyHost, "start" | "ping">;
 export interface HostOptions {
   /** Connects to the agent. Throws if no agent is listening. */
   connect(): Promise<Pick<Deno.Conn, "read" | "write" | "close">>;
-  /** Reports whether the process's directory was deleted, so that no agent can find the process any more. */
+  /**
+   * Reports whether this proxy process's directory was deleted, so that no agent can find the process any
+   * more.
+   */
   isAbandoned(): boolean;
   openProxy(options: ProxyOptions): Promise<ReplaceableProxy>;
 }

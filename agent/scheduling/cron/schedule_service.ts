@@ -23,8 +23,8 @@ export const MAX_SCHEDULES = 256;
 export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
   /**
-   * Reserves a name for a schedule until its record is stored. Throws if the name is taken; see
-   * `Uniqueness.lock`.
+   * Reserves a name for a new scheduled job, until the job's schedule is stored. Throws if the name is taken;
+   * see `Uniqueness.lock`.
    */
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
   /** If the request has host privileges, pins it to the current digest of its image. */

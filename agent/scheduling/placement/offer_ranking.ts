@@ -172,7 +172,7 @@ export class OfferRanking {
   readonly #byId = new Map<string, PlacementCandidate>();
   readonly #asked = new Set<string>();
   readonly #offers = new Map<string, Offered>();
-  /** Reason of each refusal, by node id. */
+  /** Why each rejected node cannot run the workload, by node id. */
   readonly #refusals = new Map<string, string>();
   readonly #tried = new Set<string>();
 

@@ -612,8 +612,8 @@ export class VolumeMount {
   }
 
   /**
-   * Resyncs a mirror that `min_copies` requires before the volume can be mounted. There is no timeout, but a
-   * change of `min_copies` cancels the resync.
+   * Brings a mirror up to date from the primary, because the volume needs more in-sync copies (`min_copies`)
+   * before it can be mounted. There is no timeout, but a change of `min_copies` cancels this resync.
    */
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value);

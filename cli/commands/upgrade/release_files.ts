@@ -16,7 +16,7 @@ export interface Release {
   names?: readonly string[];
 }
 
-/** The properties of a node that decide which release file it needs. */
+/** The properties of a node that decide which binary or package it needs for an upgrade. */
 export interface Need {
   /** Name of the node, for messages. */
   name: string;

@@ -18,7 +18,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   stalled: "bad",
   failed: "bad",
   unreachable: "bad",
-  // Statuses of the results of `hypercore check`
+  // How each status of a `hypercore check` result is shown.
   warning: "warn",
   critical: "bad",
   // Statuses of nodes

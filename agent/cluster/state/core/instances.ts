@@ -268,7 +268,8 @@ export interface LostInstance {
 }
 
 /**
- * How often to check whether the node with the higher-ranked instance has confirmed its state, in
+ * If two nodes run the same workload, the losing node stops its duplicate only after the winning node
+ * confirms that it still runs the workload. This is how often to check for that confirmation, in
  * milliseconds.
  */
 const CONFIRM_MS = 250;

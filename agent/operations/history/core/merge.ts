@@ -22,7 +22,8 @@ export interface Comparison {
 const SAME_EVENT_MS = 5_000;
 
 /**
- * Returns whether the other node observed the cluster more completely than the local node at the given time.
+ * Returns whether another node's history (`theirs`) is more complete than this node's (`mine`) at the given
+ * time, because that node could observe more of the cluster.
  */
 export function isBetterCovered(
   atMs: number,

@@ -16,9 +16,10 @@ export interface ReportFilter {
 const OF_APPLICATIONS = ["application", "replicas", "rollout"];
 
 /**
- * Returns the findings about the applications and workloads that `interest` selects, and about unreachable
- * nodes. They are worded as if no other workloads existed. All other topics are left out, so that a newly
- * added topic cannot leak to a scoped token by accident.
+ * Returns the part of the cluster's health report that a token with a limited scope may see: the problems of
+ * the applications and workloads that `interest` selects, and of unreachable nodes. They are worded as if no
+ * other workloads existed. All other topics are left out, so that a newly added topic cannot leak to such a
+ * token by accident.
  */
 export function ownFindings(
   findings: readonly Finding[],

@@ -212,8 +212,9 @@ function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folde
 }
 
 /**
- * Returns whether a requested mount is on the same node as the mount that root has allowed. Comparing the
- * paths is not enough, because a node on which the project used to be still allows that path.
+ * Returns whether a requested bind mount names the same node as the mount that root has allowed (`granted`).
+ * The same path may also be allowed on a node that had the project earlier, so comparing the paths is not
+ * enough.
  */
 function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   // If the application is not tied to a project directory on a node, its mounts name no node, so there is

@@ -89,7 +89,7 @@ export class ScrubbedVolume implements Disposable {
     return (await this.#store("n2").catalog(repository)).lost.map(({ snapshot }) => snapshot);
   }
 
-  /** Runs restic on the repository of n2, without a cache. Returns its output. */
+  /** Runs restic, without a cache, on the backup repository of the test node n2. Returns restic's output. */
   async restic(...args: string[]): Promise<string> {
     return (await this.#restic.run([...args, "--no-cache", "--no-lock"], {
       ...KEY,

@@ -154,7 +154,7 @@ function after(earlier: readonly Planned[], deployment: Deployment): Deployment 
   return { ...deployment, known: { ...known, shared: [...known.shared, ...managed], sharedVolumes } };
 }
 
-/** Returns the local paths whose files the deployment copies into a volume or a revision. */
+/** Returns the paths on this machine whose files a migration from Docker copies into the cluster. */
 function copiedPaths({ project, managedPlan, isInPlace }: Planned): string[] {
   return isInPlace ? pathsOf(managedPlan) : project.localMounts.map(({ path }) => realPath(path));
 }

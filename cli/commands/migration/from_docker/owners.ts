@@ -40,7 +40,10 @@ for $path (@ARGV) {
 interface Tree {
   path: string;
   isReadOnly: boolean;
-  /** The ID mappings, if the copy will translate the files' owners. */
+  /**
+   * The user and group ID mappings of the service's user namespace. Set only if the migration copies these
+   * files and translates their owners.
+   */
   idMaps?: IdMaps;
 }
 

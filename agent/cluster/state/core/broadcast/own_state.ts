@@ -42,7 +42,7 @@ export interface OwnStateOptions {
    * all earlier runs.
    */
   incarnation: bigint;
-  /** Signs the states; without a signer they are unsigned. */
+  /** Signs each state that this node publishes. If absent, the states are unsigned. */
   signer?: StateSigner;
   /**
    * Returns the rate limits for publishing low-priority changes: the node's load metrics (beacon data), its

@@ -82,7 +82,10 @@ interface Case {
    * exponential backoff.
    */
   lostMs: number | undefined;
-  /** Earliest time at which the workload may be rescheduled: after {@linkcode DEATH_SETTLE_MS} and the grace period (`waitMs`). */
+  /**
+   * Earliest time at which a failed node's workload may be started on another node. Two delays must have
+   * passed: {@linkcode DEATH_SETTLE_MS}, and the workload's grace period (`waitMs`).
+   */
   settledMs: number;
   /**
    * Time since which this node has been allowed to reschedule the workload (see {@linkcode RescheduleView.isAllowed}); undefined
