@@ -19,7 +19,7 @@ export interface KeyHolder {
 export interface Rotation {
   /** Whether the rotation is complete: every alive member has the new key and no other. */
   ok: boolean;
-  /** The last step of the key rotation that ran. */
+  /** The step at which the key rotation ended. */
   step: "install" | "use" | "remove";
   /** Result of the last step of the key rotation that ran. */
   result: KeyResult;

@@ -139,7 +139,10 @@ export class Allowlist {
     return this.#replace(entries, entries);
   }
 
-  /** Removes entries. An entry for a path is removed regardless of its access mode. */
+  /**
+   * Removes entries from the allowlist. An entry for a path is removed whether it allows read-only or
+   * writable access.
+   */
   remove(entries: readonly string[]): Promise<void> {
     return this.#replace(entries, []);
   }

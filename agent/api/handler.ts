@@ -69,7 +69,7 @@ export interface ApiHandlerOptions {
   core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "hasWorseLink" | "headcount">;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   log: Log;
-  /** Receives the outcome of each call. */
+  /** Called with the outcome of each API call. */
   count: (outcome: CallOutcome) => void;
   /** Aborting this signal cancels all calls. */
   shutdown: AbortSignal;

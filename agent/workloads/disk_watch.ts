@@ -300,8 +300,9 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Stops the workloads that are using up the space that a disk must keep free. Then deletes the ballast,
-   * placeholder files kept for this purpose, so that the other workloads can write again.
+   * Stops the workloads that are using up the space that a disk must keep free. If the data disk is short of
+   * space, then also deletes the node's ballast (placeholder files that reserve space), so that the other
+   * workloads can write again.
    */
   #stopFilling({ disk, resource, guard }: Watched): void {
     const ids = guard.judge();

@@ -39,7 +39,9 @@ export class Notes {
     this.#notes.set(note.text, note);
   }
 
-  /** Removes a note that no longer applies. Does nothing if there is no such note. */
+  /**
+   * Removes the note with this text about a value in the Compose file. Does nothing if there is no such note.
+   */
   withdraw(value: Value, text: string): void {
     this.#notes.delete(lineOf(value, text));
   }

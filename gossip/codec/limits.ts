@@ -40,7 +40,7 @@ export const LIMITS = {
   filters: 64,
   /** Maximum number of node names in a query filter. */
   filterNodes: 65_536,
-  /** Maximum number of keys in a key response. */
+  /** Maximum number of encryption keys that a member may list in its response to a key ring query. */
   keys: 1_024,
   /** Maximum number of tags of a node. In practice, `metaBytes` permits fewer. */
   tags: 512,

@@ -86,7 +86,10 @@ export class SnapshotLog {
     this.#bytes = bytes;
   }
 
-  /** Records an event. Returns the lines to append to the snapshot, or an empty string. */
+  /**
+   * Applies a gossip event, such as a member joining, to the snapshot's state. Returns the lines to append to
+   * the snapshot file, or an empty string if there are none.
+   */
   event(event: SerfEvent): string {
     let lines = "";
     switch (event.kind) {

@@ -48,8 +48,9 @@ export class SocketScan {
   }
 
   /**
-   * Continues the scan. `descriptors` is the maximum number of file descriptors to check in this step. Shuts down or resets each
-   * wanted connection among them, then calls `found`, which must close it. Returns true once the scan is complete.
+   * Continues the scan of this process's file descriptors for the connections that must be cut. Checks at
+   * most `descriptors` of them. Shuts down or resets each matching connection, then calls `found`, which must
+   * close it. Returns true once the scan is complete.
    */
   step(descriptors: number, found: (endpoints: string) => void): boolean {
     const { connect, getsockname, shutdown } = libc;

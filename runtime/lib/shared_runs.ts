@@ -8,7 +8,7 @@ export class SharedRuns<T = void> {
   readonly #mutex = new Mutex();
   #next?: Promise<T>;
 
-  /** `intervalMs` is the minimum time between the end of a run and the start of the next one. */
+  /** `intervalMs` is the minimum pause between two calls of `work`, in milliseconds. */
   constructor(work: () => Promise<T>, { intervalMs = 0 } = {}) {
     this.#work = work;
     this.#intervalMs = intervalMs;

@@ -146,8 +146,8 @@ function send(ends: readonly Tuple[], flags: number): void {
 }
 
 /**
- * Returns an IPv4 packet with an empty TCP segment, addressed to the sender of a tuple. The kernel adds the
- * packet's length and checksum.
+ * Returns an IPv4 packet with an empty TCP segment, addressed to the source address and port in `to`. The
+ * kernel adds the packet's length and checksum.
  */
 function emptySegment(
   to: Tuple,

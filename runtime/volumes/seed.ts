@@ -114,8 +114,8 @@ export async function seedIfEmpty(
 }
 
 /**
- * Writes a file of the project to a volume, unless a container has modified the existing file. The new file
- * is staged at `draft`, outside the volume.
+ * Writes a file from the Compose project into a volume, unless a container has modified the volume's existing
+ * version of that file. The new file is first written to the path `draft`, outside the volume.
  */
 export async function seedFile(
   volume: ForeignFile,

@@ -81,7 +81,10 @@ export class Prober {
     return weightedMs >= FAILURE_MS ? "it does not respond" : undefined;
   }
 
-  /** Advances time by one tick, and starts an attempt if one is due. Does not wait for the attempt. */
+  /**
+   * Advances this prober's timers by {@linkcode TICK_MS}, and starts a probe if one is due. Does not wait for
+   * the probe to finish.
+   */
   async tick(): Promise<void> {
     this.#untilDueMs -= TICK_MS;
     if (this.#wait !== undefined) await this.#count(this.#wait);

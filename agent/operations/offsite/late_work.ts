@@ -18,8 +18,8 @@ export interface TimedWork {
   /** If set, `deadlineMs` starts to count when this promise resolves. Otherwise it starts with the work. */
   begun?: Promise<void>;
   /**
-   * Aborts the work, but only before the deadline. Work that continues in the background after the deadline
-   * ignores this signal.
+   * Aborts this part of the offsite backup, but only before `deadlineMs` has passed. A part that misses the
+   * deadline continues in the background and ignores this signal.
    */
   signal: AbortSignal;
   /** Receives an error that the work throws after the deadline. */

@@ -25,7 +25,7 @@ export interface PassthroughRouterOptions {
   client: ClientInfo;
   /** Route of the first request. */
   route: Pick<ChosenRoute, "id" | "replica">;
-  /** Upstream to which the connection is passed through. */
+  /** The workload endpoint to which the proxy passes this HTTP/2 connection through. */
   upstream: Upstream;
 }
 

@@ -48,7 +48,10 @@ export class StreamSlots implements Occupant {
     this.cut();
   }
 
-  /** Releases all slots permanently. */
+  /**
+   * Releases the pool capacity that this HTTP/2 connection holds for its streams. Called when the connection
+   * needs no more streams.
+   */
   close(): void {
     this.#isClosed = true;
     this.resize(0);

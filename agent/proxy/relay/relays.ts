@@ -284,8 +284,8 @@ function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
 }
 
 /**
- * Returns the client and workload to which a new relay's pool slot is charged. All replicas of a service are
- * charged under the id of the first replica.
+ * Returns the client and the workload whose share of the proxy's connection pool a new relayed connection
+ * counts against. All replicas of a service count as one workload, under the id of the first replica.
  */
 function poolUserOf({ address, find }: Ends): PoolUser {
   return { client: address, workload: find().targets[0]?.id ?? "" };

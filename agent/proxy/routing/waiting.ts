@@ -70,9 +70,10 @@ export class Wait {
   constructor(private readonly all: WaitingRequests, private readonly options: WaitOptions) {}
 
   /**
-   * Retries a request that has failed with `error`, as long as each error has {@linkcode HttpError.retry}
-   * set. `attempt` must route the request and apply the rules again. Throws the last error if the wait times
-   * out, the request cannot get a pool slot, or {@linkcode end} was called.
+   * Retries an HTTP request that has failed with `error`, as long as each error has {@linkcode
+   * HttpError.retry} set. `attempt` must route the request and apply the proxy's rules again. Throws the last
+   * error if waiting for a retry times out, the proxy has no capacity left for the request, or {@linkcode
+   * end} was called.
    */
   async repeat<T>(error: unknown, attempt: () => Promise<T>): Promise<T> {
     try {

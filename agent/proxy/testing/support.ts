@@ -46,7 +46,7 @@ export class RawConnection implements Disposable {
     }
   }
 
-  /** Reads to the end of the stream; a reset counts as the end. */
+  /** Reads to the end of the stream, and returns all text received. A connection reset counts as the end. */
   async rest(): Promise<string> {
     while (await this.readOnce());
     return this.text;

@@ -37,9 +37,11 @@ export interface DirectoryRecordsOptions {
  */
 export interface RecordedUse {
   /**
-   * Call this after the workload has started. Deletes the records that say that its host directories are on
-   * other nodes. Keeps those records if the request named this node explicitly, because a failed update must
-   * then be able to return to the former node.
+   * Call this after the workload has started on this node. Deletes the records that tie the workload to host
+   * directories on other nodes.
+   *
+   * If the request named this node explicitly, those records are kept, so that the workload can return to its
+   * former node if the update fails.
    */
   confirm(): Promise<void>;
   /**

@@ -446,8 +446,9 @@ export class SettingsManager {
   }
 
   /**
-   * Returns the size to set for a volume. Throws `precondition` if an automatically sized volume has more
-   * data than fits the requested size. At a workload's start, returns a larger size instead.
+   * Returns the size to set for a volume. Throws `precondition` if the volume is sized automatically and its
+   * data does not fit into the requested size. If `isStart` is set because a workload is starting, returns a
+   * larger size rather than throwing.
    */
   async #checkedSize(
     name: string,

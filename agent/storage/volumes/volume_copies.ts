@@ -364,8 +364,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Removes a copy, and deletes its data in the background. The caller must hold the lock for the volume's
-   * name.
+   * Removes this node's copy of a volume, and deletes its data in the background. The caller must hold the
+   * lock for the volume's name.
    */
   async discard(name: string): Promise<void> {
     const { store, log } = this.#options;

@@ -97,7 +97,7 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
   context.background("cannot determine whether a move has completed", id, () => decide(context, workload, 0));
 }
 
-/** A move to this node whose outcome is unknown. */
+/** A workload's move to this node, of which it is not yet known whether it has succeeded. */
 export interface IncomingMove {
   /** Id of the workload. */
   id: string;

@@ -266,7 +266,10 @@ export const MAX_RESCHEDULERS = 3;
 export const MAX_WITNESSES = 6;
 /** Retry delay if too few witnesses confirm a failure, in milliseconds. */
 export const WITNESS_RETRY_MS = 1_000;
-/** How often to ask mirrors whether an unreachable node is still writing to them, in milliseconds. */
+/**
+ * How often to ask a volume's mirrors whether they still receive writes from a primary node that is
+ * unreachable, in milliseconds.
+ */
 export const MIRROR_POLL_MS = 500;
 /**
  * How long an agent must stay up before its earlier outages no longer count toward a crash loop, in

@@ -41,8 +41,8 @@ export function spawnRequest(init: Omit<Partial<VmSpawnRequest>, "$typeName"> = 
 }
 
 /**
- * Returns a revision in which the replica `id` receives requests. The revision has replicas only for
- * `servingServices`.
+ * Returns a test fixture for an application's serving revision, in which the replica `id` receives requests.
+ * `servingServices` are the services that have replicas in it.
  */
 export function servingRevision(id: string, servingServices = ["web"]): ServingRevision {
   return { serving: "1-a", servingIds: [id], servingServices };

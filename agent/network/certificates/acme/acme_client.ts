@@ -178,7 +178,8 @@ export class AcmeClient {
     const { newNonce } = await this.directory();
     await this.#send(newNonce, { method: "HEAD" });
     const nonce = this.#nonces.pop();
-    // A concurrent request may have taken the nonce. The type `badNonce` causes a retry.
+    // A concurrent request may have used up the nonce that was just fetched. Throw the error type `badNonce`,
+    // which makes the ACME client retry.
     if (nonce === undefined) throw new AcmeError("the authority sent no nonce", { type: "badNonce" });
     return nonce;
   }

@@ -113,7 +113,7 @@ export type Outcome =
    * a backup.
    */
   | `moved-${"none" | "mirror" | "backup"}`
-  /** The replica was replaced by another replica, or by one of a different revision. */
+  /** Another replica has taken this replica's place, or the replica now runs a different revision. */
   | "replaced"
   /**
    * The replica hung, and then its node failed. This ends the replica's incident, because the node's failure

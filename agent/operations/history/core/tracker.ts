@@ -139,8 +139,8 @@ function isStoppedOrStopping({ isStopped, replicas }: ObservedService): boolean 
 }
 
 /**
- * Returns the faults of those replicas of a service that should be serving. Also stores all of the service's
- * replicas in `memory`.
+ * Returns the faults of those replicas of a service that should be serving. Also saves the state of every
+ * replica in `memory`, to compare with next time.
  */
 function faultsOf(
   { replicas, others }: ObservedService,

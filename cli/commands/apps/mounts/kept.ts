@@ -23,7 +23,10 @@ import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment, DeployOptions } from "../deployment/deployment.ts";
 
-/** The mounts that keep their existing volumes, whatever source the Compose file gives. */
+/**
+ * A project's services, adjusted so that some mounts keep their existing volumes even though the Compose file
+ * names another source.
+ */
 export interface KeptMounts {
   /**
    * The project's services. Mounts that keep their existing volume have been changed to refer to that volume.

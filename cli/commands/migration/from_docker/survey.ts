@@ -40,7 +40,8 @@ export interface GroupMigration extends FoundDocker, Pick<MigrationPlan, "others
    */
   later: readonly DockerProject[];
   /**
-   * The application whose successful rollout also opens this application's ports; see `TakeOver.opens_with`.
+   * Name of another application that must roll out successfully before this application's ports are opened to
+   * clients; see `TakeOver.opens_with`.
    */
   opensWith: string;
 }
