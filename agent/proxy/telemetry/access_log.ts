@@ -29,7 +29,7 @@ export interface LoggedRequest {
 export interface LoggedResponse {
   hostPort: number;
   status: number;
-  /** Bytes sent to the client, including the response head. */
+  /** Bytes sent to the client. Includes the response head for HTTP/1, but only the body for HTTP/2. */
   bytes: number;
 }
 

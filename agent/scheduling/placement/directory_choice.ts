@@ -46,7 +46,7 @@ export interface DirectoryChoiceOptions<N> {
   uses: readonly DirectoryUse[];
   /** The reachable nodes to choose from. */
   candidates: readonly N[];
-  /** Id of the node on which the workload's predecessor ran, if it is known. */
+  /** Id of the requested target node, if any, such as the node on which the workload's predecessor ran. */
   to?: string;
 }
 

@@ -67,7 +67,7 @@ export interface ImageGarbageOptions {
   events: Pick<ClusterEvents, "emit">;
   /**
    * Fraction of the disk's bytes or inodes in use above which unused images are deleted. A value of 1 or more
-   * disables this threshold.
+   * disables all automatic deletion of images.
    */
   imageDiskLimit: number;
   /** Fraction of the disk that must stay free. */

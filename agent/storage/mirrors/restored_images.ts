@@ -231,8 +231,9 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Returns why no more data can be written to a new disk image, or undefined if writing can go on. Either
-   * the disk is failing, or its only free space is the reserve for the running workloads.
+   * Returns why no more data can be written to a new disk image, or undefined if writing can go on. The
+   * disk may be failing or hanging, its only free space may be the reserve for the running workloads, or the
+   * image's mount may have failed.
    */
   async #problemOf(primary: Primary): Promise<string | undefined> {
     await this.#context.files.reclaim(0);
