@@ -6,7 +6,8 @@ import { directoryForChild } from "../runtime/lib/processes.ts";
  * also leaves the login session, whose processes logind may kill. Throws if it cannot be started.
  */
 export async function startDetached(args: readonly string[]): Promise<void> {
-  // The command line before `Deno.args`: Deno's own options and the main module.
+  // Get the words of this process's command line that come before `Deno.args`: Deno's own options and the
+  // main module.
   const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0").slice(1, -1 - Deno.args.length);
   const command = ["setsid", "--fork", Deno.execPath(), ...words, ...args];
   const scope = ["systemd-run", Deno.uid() === 0 ? "--system" : "--user", "--scope", "--collect"];

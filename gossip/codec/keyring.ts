@@ -73,7 +73,7 @@ export class Keyring {
     this.#entries.push(entry);
   }
 
-  /** Makes an installed key the primary. */
+  /** Makes a key that is already in the key ring the primary key, which encrypts outgoing messages. */
   use(key: Uint8Array): void {
     const index = this.#entries.findIndex((entry) => equalBytes(entry.raw, key));
     if (index < 0) throw new KeyringError("requested key is not in the keyring");

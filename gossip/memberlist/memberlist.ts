@@ -106,7 +106,7 @@ export class Memberlist {
     return new Uint8Array(this.#ctx.packets.seal([encodePing({ node, seqNo: 0 })]));
   }
 
-  /** Timers, shared with Serf. */
+  /** The timers of memberlist, which the Serf layer uses as well. */
   get timers(): TimerHeap {
     return this.#ctx.timers;
   }

@@ -12,7 +12,7 @@ export interface KeyManagerOptions {
   keyring: Keyring | undefined;
   /** If set, queries that would change the key ring are rejected with this text as the error. */
   changeRefusal?: string;
-  /** Called with the keys after each change, to persist them. */
+  /** Called with all keys of the gossip key ring after each change of the ring, to persist them. */
   changed(keys: Uint8Array[]): void;
 }
 

@@ -59,7 +59,10 @@ export function deferCalls(prototype: NativeSession): void {
   };
 }
 
-/** Returns the native handle of a new session without a connection. */
+/**
+ * Creates an HTTP/2 session of "node:http2" that is not connected to anything, and returns its internal
+ * native handle.
+ */
 function nativeSession(): NativeSession {
   const createConnection = () => new Duplex({ read() {}, write: (_chunk, _encoding, done) => done() });
   const session = http2.connect("http://localhost", { createConnection });

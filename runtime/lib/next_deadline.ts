@@ -3,7 +3,7 @@ export class NextDeadline {
   readonly #find: () => number;
   #atMs: number | undefined;
 
-  /** `find` calculates the earliest deadline. */
+  /** `find` calculates the earliest of all deadlines. It is called only when no result is cached. */
   constructor(find: () => number) {
     this.#find = find;
   }

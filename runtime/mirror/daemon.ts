@@ -67,7 +67,7 @@ const NO_PRIVILEGES = ["--clear-groups", "--no-new-privs", "--inh-caps=-all", "-
  */
 const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", "chardev=ready"];
 
-/** An option of the daemon and its value; an object is passed as JSON. */
+/** A command-line option of qemu-storage-daemon and its value. An object value is passed as JSON. */
 export type DaemonOption = readonly [name: string, value: string | object];
 
 type DaemonContext = Pick<CopyContext, "dir" | "calls" | "inNetwork" | "daemonProgram" | "cgroup" | "log">;

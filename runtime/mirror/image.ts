@@ -328,7 +328,10 @@ export function checkSize(sizeBytes: number): void {
   );
 }
 
-/** Returns a view of one of several concatenated blocks. */
+/**
+ * Returns the disk block at position `index` in `data`, which consists of concatenated blocks. The result is
+ * a view, not a copy.
+ */
 export function blockOf<T extends ArrayBufferLike>(data: Uint8Array<T>, index: number): Uint8Array<T> {
   return data.subarray(index * BLOCK_BYTES, (index + 1) * BLOCK_BYTES);
 }

@@ -163,7 +163,10 @@ export class Recovery {
     }
   }
 
-  /** Returns the volumes that are still to be recovered. */
+  /**
+   * Returns the volumes in the offsite backup that are still to be recovered, because the cluster does not
+   * have them yet.
+   */
   async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
     const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
     const volumes: RecoveredVolume[] = [];

@@ -342,7 +342,10 @@ class Counts {
     return (this.#counts.get(key) ?? 0) >= this.max;
   }
 
-  /** Runs `work`, and counts it against the container's limit while it runs. */
+  /**
+   * Runs `work`, and meanwhile counts it against the limit on concurrent DNS operations of the container
+   * `key`.
+   */
   async during<T>(key: string, work: () => T | Promise<T>): Promise<T> {
     this.add(key);
     try {

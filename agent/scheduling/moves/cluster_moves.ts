@@ -595,7 +595,7 @@ function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string 
     (exitCode === undefined ? `it is ${status}` : `it stopped with exit code ${exitCode}`);
 }
 
-/** Returns the error of a move that has failed. */
+/** Creates an error that says why the workload `id` cannot be moved. */
 export function refusal(
   id: string,
   code: RuntimeErrorCode,

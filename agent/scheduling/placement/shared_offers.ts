@@ -23,9 +23,9 @@ export class SharedOffers {
   }
 
   /**
-   * Records that a node has not answered when a replica asked it again for an offer to run the replica.
-   * `retry` is the number of that attempt. Only the highest number is kept, because several replicas may be
-   * retrying at the same time.
+   * Records that a node has not responded to a repeated request for an offer to run a replica. `retry` is the
+   * number of that attempt. Only the highest number is kept, because several replicas may be retrying at the
+   * same time.
    */
   ignored(nodeId: string, retry: number): void {
     this.#retries.set(nodeId, Math.max(this.retriesOf(nodeId), retry));

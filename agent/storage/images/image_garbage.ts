@@ -178,7 +178,7 @@ export class ImageGarbage {
     });
   }
 
-  /** Deletes unused images if less than `wanted` is free. */
+  /** Deletes unused images if the disk has less free space than `wanted` asks for. */
   #free(wanted: Wanted): Promise<void> {
     const { nodeName, images, engine, events, nowMs, signal, log } = this.#options;
     const read = async () => levelOfImages(await engine.diskLevels());

@@ -218,8 +218,8 @@ function besideCheck(
   const text = selectorText(selector);
   return (node) => {
     const domain = domainOf(node);
-    // Workloads are counted per value of the tag, such as per zone. A node without the tag is in no such
-    // group, so its count is zero.
+    // Count the matching workloads on all nodes that have the same tag value as this node, such as the same
+    // zone. If the node lacks the tag, the count is zero.
     const found = domain === undefined ? 0 : count(domain);
     if (wanted ? found > 0 : found === 0) return undefined;
     return {

@@ -134,7 +134,8 @@ export function clusterProofs(local: Proofs, options: ClusterProofsOptions): Pro
     try {
       return options.view.locate(id);
     } catch (error) {
-      // Falls back to this node, which keeps the proofs of a stopped workload for a day.
+      // If no node has the workload, look on this node. A node keeps the usage reports (proofs) of a stopped
+      // workload for a day.
       if (error instanceof RuntimeError && error.code === "not-found") return { id };
       throw error;
     }

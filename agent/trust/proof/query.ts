@@ -17,7 +17,10 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 /** Maximum number of concurrent verifications for other nodes; further queries are answered with UNKNOWN. */
 export const MAX_CONCURRENT_QUERIES = 8;
 
-/** Maximum length of the reason in a response, characters. A response must fit into a single packet. */
+/**
+ * Maximum length of the reason in the response to a PROOF_VERIFY gossip query, in characters. The response
+ * must fit into a single packet.
+ */
 const MAX_REASON_LENGTH = 200;
 
 export interface ProofQueriesOptions {

@@ -30,7 +30,7 @@ export interface ProofSummary {
   readonly dropped: number;
   /** Total CPU time of all recorded runs, microseconds. */
   readonly cpuUs: number;
-  /** Total duration of all recorded runs, milliseconds. */
+  /** Total duration of all runs of the workload that its proof log records, in milliseconds. */
   readonly wallMs: number;
 }
 

@@ -280,7 +280,7 @@ function addImageOptions(command: Command) {
     );
 }
 
-/** Adds the options for the environment, runtime and standard streams. */
+/** Adds the command-line options for a workload's environment variables, runtime and standard streams. */
 function addProgramOptions(command: Command) {
   return command
     .addOption(

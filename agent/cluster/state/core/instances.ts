@@ -263,7 +263,9 @@ export interface LostInstance {
   id: string;
   /** Id of the node with the higher-ranked instance. */
   winner: string;
-  /** Reason why the other instance ranks higher, for messages. */
+  /**
+   * Why the workload's instance on the other node takes precedence over the local instance. Used in messages.
+   */
   reason: string;
 }
 

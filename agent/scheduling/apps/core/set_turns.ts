@@ -108,8 +108,8 @@ export class SetTurns {
     const down = member.wanted.filter(({ id }) =>
       instances.has(id) ? !this.#isUp(instances.get(id)!) : !hasOld
     );
-    // Use `filter` instead of `some`, so that all replicas are evaluated. `memory` forgets how long a replica
-    // has been down unless it is asked on each evaluation.
+    // Use `filter` instead of `some`, so that `memory.hasHeld` is called for every replica. `memory` tracks
+    // how long each replica has been down, and forgets a replica that it is not asked about.
     return down.filter((replica) => {
       const condition = `down ${replica.id} ${instances.has(replica.id)} ${member.obsolete.length}`;
       return !memory.hasHeld(condition, this.#waitMs(replica, member), nowMs);

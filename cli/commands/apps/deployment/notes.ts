@@ -60,7 +60,10 @@ export class NotePrinter {
     if (lines.length > 0) await this.#options.io.err(lines.join(""));
   }
 
-  /** Defers output until after the summary, so that no note follows the command's result. */
+  /**
+   * Schedules `print`, which prints the command's result, to run after the summary of the deployment's notes.
+   * This keeps the result last in the output.
+   */
   endWith(print: () => Promise<void>): void {
     this.#endings.push(print);
   }

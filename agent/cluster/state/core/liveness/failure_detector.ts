@@ -69,7 +69,9 @@ interface Watch {
   /** What to do next if the monitored node stays silent. `stepMs` is the time at which that is due. */
   step: "ask" | "probe" | "confirm";
   stepMs: number;
-  /** Time of the next check of the node's agent, which may be silent even though the machine responds. */
+  /**
+   * When to next check on the monitored node's agent, which may be silent even though its machine responds.
+   */
   lookMs: number;
   /** The latest probe of the monitored node's machine. */
   probe?: MachineProbe;

@@ -57,7 +57,7 @@ export interface Client {
   uses: readonly Use[];
 }
 
-/** This machine, as it will be after the migration. */
+/** The ports, addresses and firewall of this machine, as they will be after the migration from Docker. */
 export interface Machine {
   ports: readonly HostPort[];
   /** The ports that `node allow` has opened to workloads. */
