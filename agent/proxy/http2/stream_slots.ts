@@ -49,8 +49,7 @@ export class StreamSlots implements Occupant {
   }
 
   /**
-   * Releases the pool capacity that this HTTP/2 connection holds for its streams. Called when the connection
-   * needs no more streams.
+   * Permanently releases the capacity that this HTTP/2 connection holds in the proxy's pool for its streams.
    */
   close(): void {
     this.#isClosed = true;
