@@ -52,7 +52,10 @@ export class WriteHistory {
     }
   }
 
-  /** Adds paths to the history durably. Writes nothing if the history already contains them all. */
+  /**
+   * Durably adds paths to the file that lists the host paths which have been writable. Writes nothing if the
+   * file already lists them all.
+   */
   async add(paths: readonly WritablePath[]): Promise<void> {
     if (this.#missing(paths).length === 0) return;
     using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });

@@ -150,7 +150,10 @@ function runtimeFailure(error: unknown): string {
   return `runc cannot start a container (${reasonOf(error)}); ${remedy}`;
 }
 
-/** Options of {@linkcode ProbeContainer}. `dir` is in the state directory. */
+/**
+ * Options of {@linkcode ProbeContainer}, the container that tests whether containers can start. `dir` is
+ * inside the agent's state directory.
+ */
 export interface ProbeContainerOptions
   extends ProcessOwner, Pick<HostSpecBuilderOptions, "dir" | "layerFiles"> {
   userNamespaces: Pick<UserNamespaces, "obstacle" | "mountDir" | "mountOwner" | "namespaceFile" | "release">;

@@ -252,7 +252,7 @@ export interface LogStorage {
    * missing or invalid.
    */
   readBase(): Promise<number | undefined>;
-  /** Stores the base offset durably. */
+  /** Durably stores the base offset, which is where the log's untrimmed data begins. */
   writeBase(base: number): Promise<void>;
   /** Frees the disk space of the bytes `[from, to)`, which then read as zeros. The file size is unchanged. Idempotent. */
   punch(from: number, to: number): Promise<void>;

@@ -4,7 +4,7 @@ export interface Backoff {
   firstMs: number;
   /** The longest delay; unlimited by default. */
   maxMs?: number;
-  /** Growth from one delay to the next; 2 by default. */
+  /** Factor by which each retry delay is longer than the previous one; 2 by default. */
   factor?: number;
 }
 

@@ -12,7 +12,7 @@
 import { createHash } from "node:crypto";
 import type { RamFile } from "../container_options.ts";
 
-/** A file of a project as it is deployed. */
+/** Content, owner and mode of a project's file that a deployment writes into a volume. */
 export type SeededFile = Pick<RamFile, "data" | "uid" | "gid" | "mode">;
 
 /**

@@ -56,7 +56,7 @@ export interface Enrolment {
   members: EnrolResponse_Member[];
   /** Subnet assigned to this node. Only sent to a joining node. */
   subnet?: Claim;
-  /** Id of the member that sent the keys and records. */
+  /** Id of the cluster member that answered this node's enrolment request. */
   nodeId: string;
   /** Address of the member that sent the keys and records. */
   address: HostPort;

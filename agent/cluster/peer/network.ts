@@ -27,7 +27,7 @@ export type PeerLocation = Omit<PeerAddress, "nodeId">;
 
 /** Combines the port, server and clients for calls between nodes. */
 export class PeerNetwork implements AsyncDisposable {
-  /** Streams for the bulk data of calls. */
+  /** Byte streams that carry the bulk data of calls between nodes. */
   readonly streams: ByteStreams;
   readonly instances: Instances;
   readonly #port: PeerPort;

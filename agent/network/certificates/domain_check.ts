@@ -36,7 +36,10 @@ export const DOMAIN_NETWORK: DomainNetwork = {
 };
 
 export interface DomainCheckOptions {
-  /** URL path at which only the nodes of this cluster return `response`. */
+  /**
+   * URL path that the check requests from the domain. Only the nodes of this cluster answer it with
+   * `response`.
+   */
   path: string;
   response: string;
   /** Names and addresses of nodes that the error message suggests for DNS records, such as "n1: 203.0.113.10". */

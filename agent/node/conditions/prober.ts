@@ -17,7 +17,10 @@ const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS]
  * a failure. No node then takes over workloads that it could not run either.
  */
 export const MAX_PROBE_MS = FAILURE_MS - DOUBT_MS - TICK_MS;
-/** Factor by which the timeouts are extended for a component that is slow but still working. */
+/**
+ * Factor by which a health probe's timeouts are extended if the probed component, such as the disk, is slow
+ * but still working.
+ */
 const SLOW_FACTOR = 4;
 
 /** A health check of one component of a node, such as its disk. */

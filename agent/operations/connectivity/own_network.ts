@@ -107,7 +107,9 @@ export class OwnNetwork implements AsyncDisposable {
     }, signal);
   }
 
-  /** Returns the required traffic that this machine's firewall blocks. Throws `failed`. */
+  /**
+   * Returns the network traffic that this node needs but that the machine's firewall blocks. Throws `failed`.
+   */
   async blocks(
     { peerIds, published, isQuick }: Pick<ReadFirewallRequest, "peerIds" | "isQuick"> & {
       published: readonly Ports[];

@@ -153,7 +153,10 @@ interface Holding {
   counts: Map<string, number>;
 }
 
-/** Index of a pool's slots by client and by workload. */
+/**
+ * Groups the occupied slots of a limited pool, such as the proxy's connections, by the client and by the
+ * workload that they count against.
+ */
 class UsageIndex {
   readonly #holdings = { client: new Map<string, Holding>(), workload: new Map<string, Holding>() };
   /**

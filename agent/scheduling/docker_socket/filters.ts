@@ -5,7 +5,7 @@ import type { ContainerEvent } from "./events.ts";
 
 /** Maximum length of the parameter `filters`, in characters. */
 const MAX_FILTERS_LENGTH = 8192;
-/** Maximum number of values of one filter. */
+/** Maximum number of values for one filter in a request to the emulated Docker API. */
 const MAX_VALUES = 32;
 /** Maximum length of a pattern of the filter `name`, in characters. */
 const MAX_PATTERN_LENGTH = 256;

@@ -89,7 +89,10 @@ async function* rest<T>(iterator: AsyncIterator<{ request: T }>): AsyncGenerator
   for (let next = await iterator.next(); !next.done; next = await iterator.next()) yield next.value.request;
 }
 
-/** Forwards the client's messages to the process in order, until they end or the client detaches. */
+/**
+ * Forwards a client's input, such as stdin data and terminal resizes, to a container's process in order.
+ * Returns when the input ends or the client detaches.
+ */
 async function feed(
   session: ProcessSession,
   requests: AsyncIterable<SessionRequest>,

@@ -5,7 +5,7 @@ const MAX_OPENED_AT_ONCE = 32;
 
 /** A sequence of items that are sorted by time. */
 export interface TimedSource<Item> {
-  /** Lower bound for the times of all items in this source, in milliseconds since the epoch. */
+  /** No item of this sequence is older than this time, in milliseconds since the epoch. */
   startMs: number;
   open(): AsyncGenerator<Item>;
 }

@@ -354,7 +354,7 @@ function movingTo(nodeName: string | undefined): string {
 
 /** Options of {@linkcode GroupMove}. `workload` is the group member whose move was requested. */
 interface GroupMoveOptions extends PlaceMoved {
-  /** All workloads of the group, dependencies first. */
+  /** All workloads that move together because they share volumes, dependencies first. */
   members: readonly Member[];
   minUptimeMs: number;
 }

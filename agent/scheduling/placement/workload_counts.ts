@@ -5,7 +5,7 @@
 export interface KnownCounts extends Disposable {
   /** A lower bound on each node's number of workloads, by node id. */
   readonly least: ReadonlyMap<string, number>;
-  /** Tells all placements in progress on this node that a node has at least `count` workloads. */
+  /** Tells all placements in progress on this node that the node `nodeId` runs at least `count` workloads. */
   raise(nodeId: string, count: number): void;
 }
 

@@ -49,8 +49,8 @@ function runOnHomeNodeAdvice({ folder, node }: ProjectHome): string {
 }
 
 /**
- * Returns an error message, with a remedy, if root's request conflicts with the application's home node or
- * project directory. Otherwise returns undefined.
+ * Returns an error message, with a remedy, if `request` does not come from the place that the application
+ * must be deployed from: its project directory on its home node. Returns undefined if the request is allowed.
  */
 export function homeProblem(directories: AppFolders, request: HomeRequest): string | undefined {
   const { home } = directories;

@@ -5,8 +5,8 @@ export interface VolumeContent extends Pick<StoredVolume, "workload" | "target">
   /** Disk space that the data needs in bytes, if known. */
   sizeBytes?: number;
   /**
-   * Writes the data to the subdirectory `data` of `dir`. That subdirectory may already be a mount point, in
-   * which case `signal` aborts if the mount fails.
+   * Writes the new volume's data to the subdirectory `data` of `dir`. That subdirectory may already be a
+   * mount point, in which case `signal` aborts if the mount fails.
    */
   fill: (dir: string, signal?: AbortSignal) => Promise<void>;
 }

@@ -15,8 +15,8 @@ import { endpointText } from "./registry_endpoint.ts";
 export interface RegistryOptions {
   endpoint: RegistryEndpoint;
   /**
-   * Returns the registration as JSON. Called for each registration, so that the registration contains the
-   * current beacon.
+   * Returns the JSON with which this node registers at the beacon registry. Called anew each time, so that
+   * the JSON contains the node's current beacon.
    */
   registration: () => string;
   onState?: (isConnected: boolean) => void;

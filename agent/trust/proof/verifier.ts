@@ -26,7 +26,7 @@ export interface ProofSummary {
   readonly lastHash: string;
   /** Number of proofs in the log. */
   readonly count: number;
-  /** Number of proofs replaced by a checkpoint. */
+  /** Number of earlier proofs that were dropped from the proof log and replaced by a checkpoint. */
   readonly dropped: number;
   /** Total CPU time of all recorded runs, microseconds. */
   readonly cpuUs: number;

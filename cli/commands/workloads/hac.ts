@@ -63,7 +63,7 @@ export function workloadName({ name = "" }: HacFile): string | undefined {
   return name.toLowerCase().match(/[a-z0-9]+/g)?.join("-");
 }
 
-/** Returns a warning for each key of the file that has no effect. */
+/** Returns a warning for each key of a parsed HAC file that Hypercore ignores, such as `hardware.drive`. */
 export function hacWarnings(hac: HacFile): string[] {
   return [
     ...hac.drive

@@ -74,7 +74,7 @@ export class CopyJob {
 
   /**
    * `turn` is a lock for the QEMU daemon's monitor. All copy jobs of a daemon must share it, because a daemon
-   * accepts one monitor session at a time. All calls reject when `signal` aborts.
+   * accepts one monitor session at a time. The job's methods reject when `signal` aborts.
    */
   constructor(
     readonly name: string,

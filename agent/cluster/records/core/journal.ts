@@ -7,7 +7,7 @@ const HEAD_BYTES = MARK.length + 8;
 export interface JournalContent {
   /** Undamaged entries in order. */
   entries: Uint8Array[];
-  /** Number of damaged regions that are followed by an undamaged entry. */
+  /** Number of damaged regions in the journal file, not counting one after the last undamaged entry. */
   damaged: number;
   /** Number of bytes after the last undamaged entry, for example from an interrupted write. */
   tornBytes: number;

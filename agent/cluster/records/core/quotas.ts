@@ -113,7 +113,10 @@ export function quotaOf(key: string): Quota {
   return BY_KIND.get(kindOf(key)) ?? "general";
 }
 
-/** Returns a copy of the usage of all quotas. Without an argument, returns the usage of an empty store. */
+/**
+ * Returns a copy of `from`, which says how much of each quota of the record store is used. Without an
+ * argument, returns zero usage for each quota.
+ */
 export function usageOfAll(from?: Readonly<Record<Quota, Usage>>): Record<Quota, Usage> {
   const all = QUOTA_NAMES.map((quota) => [quota, { size: 0, bytes: 0, tombstones: 0, ...from?.[quota] }]);
   return Object.fromEntries(all);

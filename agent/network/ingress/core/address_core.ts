@@ -73,7 +73,7 @@ interface Watch {
   subject: string;
   sinceMs: number;
   askedMs: number;
-  /** Number of probes since the last answer. */
+  /** Number of probes of the floating address since one was last answered. */
   unanswered: number;
   /**
    * MAC address of the machine that last answered a probe for the floating address. Absent before the first

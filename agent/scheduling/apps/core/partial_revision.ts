@@ -161,8 +161,8 @@ export function lastComplete(key: string, serving: AppRevision | undefined): str
 }
 
 /**
- * Returns the new replicas that can write to persistent data. Returns an empty list if no revision has served
- * yet.
+ * Returns the replicas that a rollout adds and that can write to persistent data. Returns an empty list if no
+ * revision of the application has served yet.
  */
 function dataWriters(situation: Situation): DesiredReplica[] {
   const { application, target, serving, rollout, instances, declaredBy } = situation;

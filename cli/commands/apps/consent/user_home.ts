@@ -28,8 +28,8 @@ const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
 /** The home directory and host paths that an application has used so far, in the cluster or in Docker. */
 interface HomeHistory {
   /**
-   * The home directory to which `~` keeps expanding for this application, unless its existing mounts point to
-   * another one.
+   * The user's home directory that `~` has meant in this application's Compose files so far. `~` keeps that
+   * meaning, unless the application's existing mounts point to another home directory.
    */
   home?: string;
   /**

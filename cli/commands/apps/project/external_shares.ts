@@ -24,8 +24,8 @@ export type DockerShares = (
 ) => Promise<{ name: string; options: DriverOptions }[]>;
 
 /**
- * The parts of a deployment that are needed to find its external network shares. `dockerShares` is absent on
- * a machine without Docker.
+ * The parts of a deployment that are needed to find which of its external volumes are network shares.
+ * `dockerShares` is absent on a machine without Docker.
  */
 type Command = Pick<Deployment, "project" | "known" | "action" | "api" | "io"> & {
   dockerShares?: DockerShares;

@@ -101,7 +101,10 @@ export class FailureDetector {
    * that by gossip again.
    */
   readonly #stale = new Map<NodeView, number>();
-  /** End times of the recent machine probes, used to limit how many run concurrently. */
+  /**
+   * End times of this node's recent probes of whether other nodes' machines respond. Used to limit how many
+   * probes run concurrently.
+   */
   #probeEnds: number[] = [];
   /**
    * The times of the last {@linkcode MANY_DEATHS} occasions on which another node's machine was found
