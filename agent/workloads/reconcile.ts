@@ -22,7 +22,7 @@ export type Action =
   | { kind: "run"; container: ContainerInfo; record: WorkloadRecord }
   /** The container does not run: apply its restart policy. */
   | { kind: "ended"; container: ContainerInfo; record: WorkloadRecord }
-  /** A requested stop was not completed: continue it. */
+  /** A requested stop of the container was not completed, and must be continued. */
   | { kind: "stop"; container: ContainerInfo; record: WorkloadRecord }
   /** The agent stopped while the workload was moving to this node: ask the former node whether it has handed the workload over. */
   | { kind: "decide"; container: ContainerInfo; record: WorkloadRecord }

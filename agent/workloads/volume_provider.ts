@@ -69,8 +69,8 @@ export interface VolumeHandover {
   /** On the node that a volume has moved away from: deletes the copy that it has released. */
   discard(name: string): Promise<void>;
   /**
-   * On the new node: takes ownership of the volumes that node `from` has sent. Returns the names of the
-   * volumes that it now owns.
+   * Called on the node that volumes are moving to. Takes ownership of the volumes that the node `from` has
+   * sent, and returns the names of those that it now owns.
    */
   accept(names: readonly string[], from: string): Promise<string[]>;
   /**
@@ -112,7 +112,7 @@ export interface ListedVolume extends StoredVolume {
 export interface MirrorStatus {
   /** Why the volume is not mounted, or why its writes are blocked. */
   problem?: string;
-  /** Error messages of failing repairs, conversions and comparisons. */
+  /** Error messages of the volume's failing repairs, conversions and comparisons of copies. */
   warnings: string[];
   /** Progress of each copy that is being resynced, from 0 to 1, by copy id. */
   progress: ReadonlyMap<string, number>;

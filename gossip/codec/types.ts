@@ -24,7 +24,10 @@ export type NodeState = typeof NodeState[keyof typeof NodeState];
 /** Probe of a node. The ack goes to the source address if given, otherwise to the packet's sender. */
 export interface Ping {
   seqNo: number;
-  /** Name of the target. A node with another name ignores the ping; an empty name matches every node. */
+  /**
+   * Name of the node that is pinged. A node with another name ignores the ping; an empty name matches every
+   * node.
+   */
   node: string;
   sourceAddr?: Uint8Array;
   sourcePort?: number;

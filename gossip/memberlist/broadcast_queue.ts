@@ -42,7 +42,7 @@ export interface QueueOptions {
 
 /** Options for selecting the broadcasts of a packet. */
 export interface PickOptions {
-  /** Overhead of each message in the packet, in bytes. */
+  /** Number of bytes that the packet needs for each message, in addition to the message itself. */
   overhead: number;
   /** Maximum total size of the selected messages including their overhead, in bytes. */
   limit: number;

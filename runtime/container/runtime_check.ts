@@ -64,7 +64,7 @@ export class RuntimeCheck implements AsyncDisposable {
    * Why this node cannot start containers, and the remedy. Undefined if it can, and before the first result.
    */
   failure: string | undefined;
-  /** Whether the first check has finished. */
+  /** Whether the first check of this node's ability to run containers has finished. */
   hasResult = false;
   readonly #options: RuntimeCheckOptions;
   readonly #stopped = new AbortController();

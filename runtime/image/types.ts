@@ -49,7 +49,7 @@ export type SignatureResult =
   & {
     /** Canonical name of the image. */
     image: string;
-    /** Digest of the index or manifest. */
+    /** Digest of the image's index or manifest. */
     digest: string;
   }
   & (

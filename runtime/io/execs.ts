@@ -93,8 +93,8 @@ export class Execs implements AsyncDisposable {
     };
     this.#open.set(execId, { id, options });
     try {
-      // Wait until the earlier agent's processes are gone, so that a command that is retried after an agent
-      // restart does not run alongside the first attempt.
+      // Wait until the exec processes that an earlier agent left in this container are gone. Otherwise, a
+      // command that is retried after an agent restart could run alongside its first attempt.
       await untilAborted(this.#leftovers.ended(id), signal);
       const resumed = healthCheck === "shell" ? await this.#resumeShell(id, options, context) : undefined;
       const session = resumed ?? await startExec(id, options, context);

@@ -466,7 +466,10 @@ export interface Subscription extends Disposable {
    * not missed.
    */
   readonly version: number;
-  /** Resolves once `version` exceeds `seen`, on abort, or after a timeout. */
+  /**
+   * Waits for the file to change, that is, until `version` exceeds `seen`. Also resolves on abort, or after a
+   * timeout.
+   */
   next(seen: number, signal?: AbortSignal): Promise<void>;
 }
 

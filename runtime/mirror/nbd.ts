@@ -149,8 +149,8 @@ export class NbdClient implements Disposable {
         counted(`qemu:dirty-bitmap:${name}`),
       );
     }
-    // NBD_OPT_GO lets the negotiation be canceled at any point. The two zero bytes request no further
-    // information.
+    // End the NBD negotiation with NBD_OPT_GO, an option that lets the negotiation be canceled at any point.
+    // The two zero bytes request no further information about the export.
     await this.#option(OPTION.go, counted(name), Buffer.alloc(2));
   }
 

@@ -16,7 +16,8 @@ import type { RamFile } from "../container_options.ts";
 export type SeededFile = Pick<RamFile, "data" | "uid" | "gid" | "mode">;
 
 /**
- * Returns the name of the symbolic link that records what was last deployed to the file `name` in a volume.
+ * Returns the name of the symbolic link that stores the digest and access rights of the file `name`, as last
+ * deployed to a volume.
  */
 export function markName(name: string): string {
   return `.${name}.deployed`;

@@ -7,8 +7,8 @@ export interface TakeOverOptions {
   /** Selects the records to re-sign. Also called for tombstones. */
   isAffected: (record: SignedRecord) => boolean;
   /**
-   * Returns whether a record is exempt from confirmation by an operator, regardless of its kind. By default,
-   * no record is exempt.
+   * Returns whether a record may be re-signed without an operator's confirmation, whatever its kind. By
+   * default, returns false for every record.
    */
   isTrusted?: (record: SignedRecord) => boolean;
   log: Log;

@@ -33,8 +33,8 @@ export interface Probe {
   /** Resolves if the component works, and throws if it does not. May take arbitrarily long. */
   run(): Promise<unknown>;
   /**
-   * Returns whether the component shows activity although its answer is late. Without this method, the
-   * component is assumed to be busy.
+   * Returns whether the probed component shows activity, although it has not answered the probe in time. If
+   * this method is absent, the component is assumed to be busy.
    */
   isBusy?(): Promise<boolean>;
   /** Restarts the component's helper process. */

@@ -109,7 +109,10 @@ export interface DeclareOptions extends OnBehalf {
 
 type StepOptions = Omit<DeclareOptions, "goneIds">;
 
-/** The state that all volume groups share during one run of `node lost`. */
+/**
+ * Options for recovering one group of volumes during `node lost`. All groups in one run of the command share
+ * them.
+ */
 interface GroupOptions extends StepOptions {
   note: (text: string) => void;
   order: StartOrder;

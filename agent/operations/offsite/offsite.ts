@@ -299,7 +299,10 @@ export class Offsite {
     };
   }
 
-  /** Creates the repository of a target, or checks that this cluster may write to the existing one. */
+  /**
+   * Creates the backup repository at an offsite target. If the repository exists, checks that this cluster
+   * may write to it.
+   */
   async #prepare(
     target: Target,
     { before, takesOver, isKeyGiven, signal }: {

@@ -78,7 +78,7 @@ export class ProxyKeeper {
       this.#watch(process)
     );
     if (this.hasFoundProcess) await this.ready;
-    else this.ready.catch(() => {}); // Callers that await `ready` get the error.
+    else this.ready.catch(() => {}); // Avoid an unhandled rejection. Code that awaits `ready` still gets the error.
   }
 
   /** Stops replacing failed processes. Returns the current process. */

@@ -5,7 +5,10 @@ import type { Log } from "../../../runtime/lib/log.ts";
  * Size at which the access log is rotated, bytes. The rotation renames the file to `FILE.1` and overwrites the previous `FILE.1`.
  */
 export const MAX_ACCESS_LOG_BYTES = 64 << 20;
-/** Maximum total length of pending lines, characters. At the limit, further lines are dropped. */
+/**
+ * Maximum total length of the access log lines that wait to be written, in characters. At the limit, further
+ * lines are dropped.
+ */
 export const MAX_QUEUED_ACCESS_CHARS = 8 << 20;
 
 /**

@@ -44,7 +44,7 @@ export interface DirectoryChoiceOptions<N> {
    * data.
    */
   uses: readonly DirectoryUse[];
-  /** The reachable nodes to choose from. */
+  /** The reachable nodes among which the workload's node is chosen. */
   candidates: readonly N[];
   /** Id of the requested target node, if any, such as the node on which the workload's predecessor ran. */
   to?: string;

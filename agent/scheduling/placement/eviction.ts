@@ -149,7 +149,8 @@ export class Evictions {
 
   async #askForPresence(nodeId: string, id: string): Promise<Presence | NoAnswer> {
     const { core, network, signal } = this.#options;
-    // A node that runs the upstream Go implementation cannot be asked, so use its published state instead.
+    // Ask the node whether it has an instance of the workload. A node that runs the upstream Go
+    // implementation cannot be asked, so its published state is used below.
     if (!core.nodes().some((node) => node.id === nodeId && node.kind === "foreign")) {
       try {
         const { presence } = await network.peer(nodeId).checkInstance({ id }, {

@@ -525,8 +525,9 @@ export class Repairs {
     const mount = this.#mount;
     const ended = new AbortController();
     using scope = mount.whileOpen(ended.signal);
-    // Do not resync over a lossy link, because the mirror would stall the writes each time it rejoins. A move
-    // is exempt, because it may be the way off a bad machine.
+    // Do not resync over a lossy network link, because the mirror would stall the volume's writes each time
+    // it is back in sync. Skip this check if the volume is moving to that mirror's node, because the move may
+    // be the only way off a bad machine.
     if (copy.nodeId !== this.#placementView().movePeer) {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
     }

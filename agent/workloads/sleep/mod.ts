@@ -361,7 +361,10 @@ export class Sleeper implements WorkloadSleeper {
     }
   }
 
-  /** Creates the next task of a sleeping workload, so that waking the workload only needs to start the task. */
+  /**
+   * Creates the containerd task for a sleeping workload's next run, so that waking the workload only needs to
+   * start that task.
+   */
   async #prepare(workload: Workload): Promise<void> {
     const { closing, options: { engine } } = this.#context;
     const { id, record } = workload;

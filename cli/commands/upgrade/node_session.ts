@@ -9,7 +9,7 @@ import { executablePath, PACKAGE_LAYOUT } from "../install/layout.ts";
 
 /** Number of attempts to learn the outcome of a node's upgrade, and the pause between them in milliseconds. */
 const [MAX_ATTEMPTS, RETRY_MS] = [12, 5_000];
-/** Maximum length of a message from a node. */
+/** Maximum length of a message that a node reports during an upgrade. */
 const MAX_MESSAGE = 1_000;
 
 /** Names under which `node prepare-upgrade` saves the installed version. */

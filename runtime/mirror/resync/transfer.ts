@@ -80,7 +80,7 @@ export type OpenChannel = (
 
 export interface Slice {
   ranges: BlockRange[];
-  /** Number of blocks that may be in flight. */
+  /** Maximum number of disk blocks that may be in flight at a time during a resync. */
   windowBlocks: number;
   limitMs: number;
 }

@@ -28,7 +28,7 @@ const LENGTH_BYTES = 4;
  */
 type Entry = [path: string, content: string | null, isLink?: true];
 
-/** Returns the blocks of an image that has the files of a directory. */
+/** Packs a directory's files into the blocks of a simulated disk image, and returns these blocks. */
 export function packDirectory(dir: string): { blocks: number[]; data: Uint8Array } {
   const entries = readdirSync(dir, { recursive: true, encoding: "utf8" }).sort().map((path): Entry => {
     const file = `${dir}/${path}`;

@@ -41,7 +41,7 @@ export class RangeTombstone {
      * that they deleted.
      */
     private readonly horizon: ReadonlyMap<string, number>,
-    /** Bloom filter of the tombstones' keys. */
+    /** Bloom filter of the keys of the deleted records that this range tombstone stands for. */
     private readonly removed: Uint8Array,
     /**
      * Hashes of the keys that still existed when the range tombstone was created. These keys are never

@@ -18,7 +18,7 @@ export interface LostRecord {
 export type TableEntry =
   | { kind: "record"; record: SignedRecord }
   | { kind: "lost"; lost: LostRecord }
-  /** Removes a record without a tombstone. */
+  /** Removes a record from this node's table without leaving a tombstone. */
   | { kind: "forgotten"; key: string }
   /**
    * Saves whether this node has synced its records with another member ({@linkcode RecordTable.hasSynced}),

@@ -5,7 +5,7 @@ import { MAX_FURTHER_SUBNETS } from "./claims.ts";
 export interface AddressSupply {
   /** Maximum number of addresses, including the addresses of subnets that the node can still claim. */
   max: number;
-  /** Advice for the operator on how to get more addresses. */
+  /** Advice for the operator on how to give the node more IP addresses for its workloads. */
   remedy: string;
 }
 

@@ -95,7 +95,7 @@ export interface ElectionInputs {
   isRestarting?: boolean;
   /** Whether this node's proxy keeps serving indefinitely without an agent. */
   servesEndlessly?: boolean;
-  /** The other nodes, each with the last known election state. */
+  /** The other nodes in the election of the ingress owner, each with its last known election state. */
   others: readonly Candidate[];
 }
 

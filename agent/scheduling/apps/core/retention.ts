@@ -16,7 +16,10 @@ export const EVICTED_QUOTAS = ["revisions", "contents"] as const;
  */
 export type QuotaSpace = Record<typeof EVICTED_QUOTAS[number], Amount>;
 
-/** A record of a revision or of a file content. */
+/**
+ * Size and write time of a stored record that holds an application's revision or the content of one of its
+ * files.
+ */
 export interface StoredPart {
   /**
    * Size of the record's value, in bytes. The key is not counted, because a tombstone keeps it after

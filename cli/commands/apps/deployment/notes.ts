@@ -82,7 +82,10 @@ export class NotePrinter {
     for (const print of this.#endings.splice(0)) await print();
   }
 
-  /** Stores which notes the user has seen. Prints a warning if that fails. */
+  /**
+   * Stores which notes the user has seen, so that the next deployment does not repeat them. Prints a warning
+   * if that fails.
+   */
   async remember(): Promise<void> {
     const { io, memoryFile } = this.#options;
     const text = JSON.stringify([

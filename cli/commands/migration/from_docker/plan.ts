@@ -124,7 +124,7 @@ export function planWarnings(plan: MigrationPlan, shared: readonly string[]): st
   ].map((text) => `warning: ${text}`));
 }
 
-/** Returns the plan for `--json`. */
+/** Returns the plan of a migration from Docker, in the form that `--json` prints. */
 export function planJson(plan: MigrationPlan) {
   return {
     project: plan.project.name,

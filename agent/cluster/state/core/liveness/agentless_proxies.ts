@@ -11,7 +11,7 @@ import { hopPortOf } from "../tags.ts";
 interface AgentlessProxy {
   nodeId: string;
   address: ProxyProbe["address"];
-  /** Number of consecutive failed probes. */
+  /** Number of consecutive probes of the node's proxy that have failed. */
   misses: number;
   answeredMs?: number;
   /** Time of the next probe. Infinity while a probe is in flight, and after probing has been abandoned. */
