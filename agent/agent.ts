@@ -157,7 +157,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
-  // Acquired first and released last, because everything below uses the locked directories.
+  // Lock the agent's directories first and release them last, because everything below uses them.
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);

@@ -41,7 +41,7 @@ export interface HostLeftover {
   remove(): Promise<unknown>;
 }
 
-/** Settings of the agent whose leftovers are to be found. */
+/** The settings of an agent, which are needed to find what that agent has left behind on the host. */
 export interface HostLeftoverOptions {
   dataDir: string;
   stateDir: string;

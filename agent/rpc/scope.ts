@@ -122,7 +122,10 @@ export function limitRequest(
   }
 }
 
-/** Declares the rules for the fields of a message. */
+/**
+ * Declares, for each field of a request message, how the field is checked against the scope of the client's
+ * token.
+ */
 export function rules<S extends DescMessage>(
   { typeName }: S,
   rules: Rules<MessageShape<S>>,

@@ -10,7 +10,10 @@ export interface Context {
   token?: string;
 }
 
-/** The user's contexts by name, and the name of the current one. */
+/**
+ * The user's CLI contexts (saved settings for connecting to an agent) by name, and the name of the current
+ * context.
+ */
 export interface Contexts {
   current?: string;
   contexts: Record<string, Context>;

@@ -186,7 +186,10 @@ export class Leftovers implements AsyncDisposable {
     }
   }
 
-  /** Collects garbage. Returns true if containerd became unreachable meanwhile. */
+  /**
+   * Cleans up after removed containers. Returns true if the cleanup failed because containerd is unreachable
+   * again.
+   */
   async #isAwayAgain(): Promise<boolean> {
     try {
       const report = await this.#options.collect();

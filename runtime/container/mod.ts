@@ -356,7 +356,8 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change("set network rules of", id, {
       work: async (signal) => {
         const { record } = await this.#find("set network rules of", id);
-        // Store the rules before applying them, so that a restart applies them even if `setRules` fails.
+        // Store the network rules in the container's labels before applying them, so that a restart applies
+        // them even if `setRules` fails.
         await updateLabels(this.#context, id, {
           labels: recordLabels({ networkRules: rules ?? null }),
           signal,

@@ -30,7 +30,7 @@ const MIN_ENDED_LOG_BYTES = 16 << 20;
  */
 const FREE_SHARE = 1 / 4;
 
-/** Limits of all kept logs together. */
+/** Limits on the total size and number of the logs that are kept after their containers are removed. */
 export interface RetentionLimits {
   maxBytes: number;
   maxLogs: number;

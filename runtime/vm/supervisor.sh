@@ -78,7 +78,8 @@ store_usage() {
   echo "usage $EPOCHSECONDS" >&3 && receive "$@" && printf '%s\n' "$answer" 1<>/state/usage
 } 2>/dev/null
 
-# Stores the usage periodically, until the process `usage_watcher` is killed.
+# Starts a background process that periodically stores the virtual machine's resource usage, until it is
+# killed. Its pid is in `usage_watcher`.
 watch_usage() {
   (trap '' PIPE && sleep $USAGE_SECONDS && connect && while store_usage; do sleep $USAGE_SECONDS 3>&-; done) >/dev/null &
   usage_watcher=$!

@@ -107,7 +107,7 @@ export interface CommandElectionOptions {
   nodeName: string;
   /** Returns the public addresses of the nodes that accept clients, with this node's addresses first. */
   addresses: () => readonly string[];
-  /** Aborts the wait for a running call. The program itself keeps running until the timeout. */
+  /** Aborts the wait for `program` to exit. The program itself keeps running until it times out. */
   signal: AbortSignal;
 }
 

@@ -278,7 +278,7 @@ export class NodeLoss {
     ));
   }
 
-  /** Ends the membership of the lost nodes. */
+  /** Removes the nodes that the operator has declared lost from the cluster's membership. */
   async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: StepOptions): Promise<void> {
     const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#options;
     const spawned = groups.flatMap(({ workloads }) => workloads)

@@ -5,7 +5,7 @@ import { HttpError } from "../http_error.ts";
 export interface Authority {
   /** Host name in lower case, without the port and without the trailing dot of a fully qualified name. */
   hostname: string;
-  /** First label of `hostname`; for an IPv6 literal, the whole literal. */
+  /** The part of `hostname` before the first dot. For an IPv6 literal, the whole literal. */
   label: string;
 }
 

@@ -78,7 +78,7 @@ export interface Cors {
 }
 
 export interface StickyCookie {
-  /** Name of the cookie; empty for the default name. */
+  /** Name of the sticky-session cookie. If empty, the default name is used. */
   name: string;
   /** The cookie attributes that follow the value in Set-Cookie, such as `Path=/; Secure`. */
   attributes: string;

@@ -55,7 +55,7 @@ export interface VolumeReceiverOptions {
  */
 export class VolumeReceiver implements IncomingVolumes {
   readonly #options: VolumeReceiverOptions;
-  /** Names of the volumes that are being copied. */
+  /** Names of the volumes that this node is currently receiving from other nodes. */
   readonly #receiving = new Set<string>();
 
   constructor(options: VolumeReceiverOptions) {

@@ -96,8 +96,8 @@ export class EligibleNodes {
   }
 
   /**
-   * Records the current members and nodes of a group of workloads that share mirrored volumes, and returns
-   * the group.
+   * Records the current workloads (`members`) and nodes of a group of workloads that share mirrored volumes.
+   * Returns the updated group.
    */
   describe(key: string, { members, nodeIds }: Pick<MirroredGroup, "members" | "nodeIds">): MirroredGroup {
     const describedMs = performance.now();

@@ -240,8 +240,8 @@ export class Replacements {
   }
 
   /**
-   * Mounts the disk images that {@linkcode finish} has set aside under these names. Never throws, because a
-   * failed mount is retried later.
+   * Mounts the disk images with these names, which hold the data that a restore has replaced (see {@linkcode
+   * finish}). Never throws, because a failed mount is retried later.
    */
   async openKept(names: readonly string[]): Promise<void> {
     const { copies, copies: { reserved }, log } = this.#options;

@@ -96,7 +96,10 @@ export interface Selector {
   image?: string;
   /** Required labels: for each label key, a pattern for the label's value. */
   labels?: Readonly<Record<string, string>>;
-  /** Keys of labels that must have the same value as in the spawn request. */
+  /**
+   * Label keys. A workload matches this selector only if it has the same values for these labels as the
+   * workload that is being placed.
+   */
   sameLabels?: readonly string[];
   /**
    * Tag that groups nodes into topology domains: nodes with the same value form one domain. By default, each

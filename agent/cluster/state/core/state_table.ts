@@ -385,8 +385,8 @@ interface NextState {
 }
 
 /**
- * Applies an update to a node's state. `old` is the previous state, or undefined if there is none. Returns the new state, or the
- * reason if the update is rejected.
+ * Applies an update to the known state of a node. `old` is the previous state, or undefined if there is none.
+ * Returns the new state, or the reason if the update is rejected.
  */
 function nextState(
   update: StateUpdate,

@@ -34,8 +34,8 @@ export function leadMs(
 }
 
 /**
- * Takes the list of periods that says how completely a node observed the cluster. Returns a copy in which all
- * time from `fromMs` on has the given visibility.
+ * `coverage` lists how much of the cluster a node could see in each period. Returns a copy of that list in
+ * which all time from `fromMs` on has the given `visibility`.
  */
 export function continued(coverage: Coverage, fromMs: number, visibility: Visibility): Coverage {
   return normalized([...coverage.filter((period) => period.fromMs < fromMs), { fromMs, visibility }]);

@@ -16,7 +16,8 @@ export interface AnswerInput {
    */
   outage?: Outage;
   /**
-   * The current results of the health check. They tell which volumes the nodes could not find on their disks.
+   * The problems that `hypercore check` has found. They tell which volumes the nodes could not find on their
+   * disks.
    */
   findings?: readonly Finding[];
 }

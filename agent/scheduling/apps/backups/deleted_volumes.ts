@@ -77,8 +77,9 @@ export class DeletedVolumes {
   }
 
   /**
-   * Updates the application's record of host directories, so that the next deployment treats a recreated
-   * volume as the current data. The volume keeps the backup settings, and is no longer marked as outdated.
+   * Records a recreated volume in the application's record of host directories, so that the next deployment
+   * treats the volume's data as current. The volume keeps the backup settings, and is no longer marked as
+   * outdated.
    */
   async #register(name: string): Promise<void> {
     const { store, registers } = this.#options;

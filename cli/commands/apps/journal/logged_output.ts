@@ -34,7 +34,8 @@ export class LoggedOutput {
     try {
       this.#log?.writeSync(new TextEncoder().encode(stripVTControlCharacters(text)));
     } catch {
-      // Ignore the error: a full disk must not prevent stopped services from being restarted.
+      // Ignore a failure to write the log file: a full disk must not prevent stopped services from being
+      // restarted.
     }
   }
 

@@ -474,7 +474,10 @@ export class FetchPlan {
     } else if (again) this.#wait(nodeId, { dueMs: nowMs + FETCH_DELAY_MS, failures: 0, again: false });
   }
 
-  /** Returns the nodes whose state must be fetched now, and records the fetches as running. */
+  /**
+   * Returns the ids of the nodes from which this node must now fetch their published state, and marks these
+   * fetches as running.
+   */
   due(nowMs: number): string[] {
     const due: string[] = [];
     if (nowMs < this.nextMs()) return due;

@@ -33,7 +33,7 @@ export interface UnavailabilityOptions {
 
 /** A service of an application, or a standalone workload. */
 interface Service {
-  /** `APPLICATION/SERVICE`, or the workload's id. */
+  /** Identifies the service: `APPLICATION/SERVICE`, or the id of a standalone workload. */
   key: string;
   availability: Availability;
   /**
