@@ -204,7 +204,8 @@ function http1TimesOf({ headTimeoutMs, idleTimeoutMs }: SessionTimes) {
   return {
     headersTimeout: headTimeoutMs,
     connectionsCheckingInterval: Math.min(headTimeoutMs, HEAD_CHECK_MS),
-    // No limit, because uploads and log streams can take long. Handlers set their own timeouts.
+    // Do not limit the duration of a request, because uploads and log streams can take long. Handlers set
+    // their own timeouts.
     requestTimeout: 0,
     keepAliveTimeout: idleTimeoutMs,
   };

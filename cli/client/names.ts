@@ -79,7 +79,8 @@ export class WorkloadNames {
     try {
       if (!this.#names.has(id)) await this.read();
     } catch {
-      // If the names cannot be fetched, the id is returned below.
+      // Ignore a failure to fetch the workloads' names. The workload's id is then returned in place of its
+      // name.
     }
     return this.#names.get(id) || id;
   }

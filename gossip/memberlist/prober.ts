@@ -256,8 +256,8 @@ export class Prober {
       claimed: aliveRecord.port ? aliveRecord.endpoint : new Endpoint(aliveRecord.addr, self.endpoint.port),
     };
     this.#checkPlaces(aliveRecord.node, places, {
-      // `known` is undefined if the disputed node name is the local node's own. Usually nothing responds at
-      // the other claimant's address then, so one round of pings is enough.
+      // `known` is undefined if another address claims the local node's own name. Usually nothing responds at
+      // that address, so one round of pings is enough.
       rounds: known === undefined ? 1 : CHECK_ROUNDS,
       done: (answers) => {
         const newest = this.#checks.get(aliveRecord.node)!;

@@ -390,7 +390,10 @@ export class LogTimes {
     this.#state = { count: (this.#state?.count ?? 0) + 1, last: mark };
   }
 
-  /** Returns all time marks of the log, sorted by their offset in the log. */
+  /**
+   * Returns all time marks of the log, sorted by offset. A time mark relates an offset in the log to the time
+   * at which the data there was written.
+   */
   async read(): Promise<LogMark[]> {
     return (await this.#load()).marks;
   }

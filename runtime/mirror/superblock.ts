@@ -5,7 +5,9 @@
 export interface Superblock {
   /** Whether the kernel has recorded an error, or `resize2fs` was interrupted, since the last check. */
   hasErrors: boolean;
-  /** Number of errors that the kernel has recorded since the last check. */
+  /**
+   * Number of errors that the kernel has recorded in this ext4 file system since its last file system check.
+   */
   errorCount: number;
   /**
    * Size in bytes of the largest device that this file system already fills. It can exceed the file system's

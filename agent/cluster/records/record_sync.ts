@@ -35,7 +35,10 @@ const MERGE_RECORDS = 128;
  * message.
  */
 const LISTED_PARTS = 256;
-/** Maximum number of keys that one call fetches, so that the request fits into a message. */
+/**
+ * Maximum number of records that one call fetches from another member, so that their keys fit into one
+ * request message.
+ */
 const FETCHED_KEYS = 8_192;
 
 export interface RecordSyncOptions {

@@ -52,7 +52,8 @@ export function fromWire(record: Record): SignedRecord {
   }
   if (rotations.length > MAX_ROTATIONS) throw new Error("its writer has too many key rotations");
   if (record.signature.length !== SIGNATURE_BYTES) throw new Error("it has no signature");
-  // Byte fields are copied. Otherwise, they would be views that keep the whole message or file in memory.
+  // Copy the record's byte fields with `slice`. Otherwise, they would be views that keep the whole message or
+  // file in memory.
   return {
     key,
     version: { counter: Number(counter), writer },

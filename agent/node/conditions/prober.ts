@@ -41,7 +41,7 @@ export interface Probe {
   restart?(): void;
 }
 
-/** State of a probe that has started but not passed yet, including the elapsed time. */
+/** Elapsed time and other state of a health probe that has started but not passed yet. */
 interface Wait {
   totalMs: number;
   /**

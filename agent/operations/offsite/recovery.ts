@@ -274,7 +274,10 @@ export class Recovery {
     }
   }
 
-  /** Waits for an application's rollout to finish, and adds the result to the outcome. */
+  /**
+   * Waits for the rollout of a recovered application to finish. Adds its problems and warnings to `outcome`,
+   * the result of the recovery.
+   */
   async #follow(
     name: string,
     { outcome, onStep, signal }: Pick<Run, "outcome" | "onStep" | "signal">,

@@ -14,7 +14,10 @@ import type { Snapshots } from "../loss/snapshots.ts";
 
 /** How often a removal polls the conditions that it waits for, in milliseconds. */
 export const POLL_MS = 250;
-/** Maximum number of members that are called at once. Must be lower than the number of connections that a node can have. */
+/**
+ * Maximum number of members that are called concurrently while a node is being removed. Must be lower than
+ * the number of connections that a node can have.
+ */
 const MAX_CALLED = 32;
 
 /** The dependencies that all parts of node removal share. A removal involves every lower subsystem. */

@@ -264,7 +264,10 @@ export class PassthroughCore {
     return NOTHING;
   }
 
-  /** Returns the workload's settings to forward to the client. The number of concurrent streams is capped at the proxy's limit. */
+  /**
+   * Returns the HTTP/2 settings from the workload's SETTINGS frame that the proxy forwards to the client. The
+   * number of concurrent streams is capped at the proxy's limit.
+   */
   #offered(payload: Uint8Array): [id: number, value: number][] {
     const { maxStreams } = this.options.limits;
     return forwardedSettings(payload).map(([id, value]) =>

@@ -45,8 +45,8 @@ import type {
 import { UpstreamPool } from "../upstream/pool.ts";
 
 /**
- * Number of checks for expired timeouts during the shortest timeout. The resulting interval between checks is clamped to the limits
- * below.
+ * How many times a proxy worker checks for expired timeouts within the duration of its shortest timeout. The
+ * resulting interval is clamped between `MIN_SWEEP_MS` and `MAX_SWEEP_MS`.
  */
 const SWEEPS_PER_DEADLINE = 4;
 const MAX_SWEEP_MS = 500;

@@ -135,7 +135,9 @@ class Following implements AsyncDisposable {
     return Date.now() >= (this.#options.request.untilMs ?? Infinity);
   }
 
-  /** Returns where to start reading a log that did not exist at the start of the call. */
+  /**
+   * Returns where to start reading a container's log that appeared after the client began to follow the logs.
+   */
   #startOf({ id, nodeId }: LogSource): LogRange {
     const { sinceMs, resume } = this.#options.request;
     const after = offsetOn(nodeId, resume?.positions[id] ?? "");

@@ -8,7 +8,7 @@ import { desiredReplicas } from "../apps/core/situation.ts";
 import type { LogLocation } from "../forwarding/log_search.ts";
 import type { LogsOptions, LogSource } from "./types.ts";
 
-/** Maximum number of names in a request. */
+/** Maximum number of names that one request for logs may select. */
 export const MAX_LOG_NAMES = 256;
 
 type Options = Pick<LogsOptions, "nodeId" | "core" | "apps" | "search"> & { scope?: Scope };

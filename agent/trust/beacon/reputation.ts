@@ -252,8 +252,8 @@ export function haveMoved(known: readonly SharedObservation[], next: readonly Sh
 const SCORE_STEP = 25;
 
 /**
- * Bucket size for ranking scores, in thousandths. Scores in the same bucket rank equally, so that small changes do not reorder good
- * nodes.
+ * Reputation scores are rounded down to multiples of this step for ranking, so that small changes do not
+ * reorder good nodes. In thousandths.
  */
 const RANK_STEP = 250;
 

@@ -122,7 +122,7 @@ class PolicyMetrics {
       labelNames: ["outcome"],
       registers,
     });
-    // Initialized to zero, so that rates include the first event.
+    // Initialize the counter of each outcome to zero, so that Prometheus rates include the first event.
     for (const outcome of ["admitted", "refused", "failed"]) this.#evaluations.inc({ outcome }, 0);
     for (const outcome of ["ok", "failed"]) this.#reloads.inc({ outcome }, 0);
   }

@@ -226,7 +226,8 @@ async function provide(
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);
   if (code !== exitCode.ok || services.length === 0) return code;
-  // An agent of 0.4.0 would reject this field from a scoped token.
+  // Set the request field `areDependencies` only for newer agents. An agent of version 0.4.0 would reject the
+  // field if the API token has a limited scope.
   const areDependencies = known.featureLevel > 0;
   return await followRollout({
     api,

@@ -343,7 +343,7 @@ export function checkRoot({ root }: Machine, { dryRun }: InstallOptions): void {
   }
 }
 
-/** Executes the steps and prints each one. With `--dry-run`, only prints them. */
+/** Executes the installation steps and prints each one. With `--dry-run`, only prints them. */
 async function run(
   steps: readonly Step[],
   { options, io, machine }: { options: InstallOptions; io: Io; machine: Machine },

@@ -84,8 +84,9 @@ function dataDiskFile(dataMount: string): InstalledFile {
   const name = dataMount.slice(1).replace(/^\.|[^\w./]/g, (sign) => `\\x${sign.charCodeAt(0).toString(16)}`)
     .replaceAll("/", "-");
   return {
-    // Add the drop-in to the service that stops the workloads at shutdown, which starts before the agent and
-    // stops after it. The file belongs in /etc, because it is not part of the Debian package.
+    // The file is a systemd drop-in for the service that stops the workloads at shutdown. That service starts
+    // before the agent and stops after it. The file belongs in /etc, because it is not part of the Debian
+    // package.
     path: `${DEFAULT_LAYOUT.unitDir}/${SHUTDOWN_SERVICE}.d/data-disk.conf`,
     text: `[Unit]\nAfter=${name}.mount\n`,
   };

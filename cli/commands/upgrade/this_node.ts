@@ -40,8 +40,8 @@ type UpgradeOptions = InstallOptions & { binary: string; sha256?: string };
 interface Installation {
   machine: Machine;
   /**
-   * Path of the installed executable, without the `--root` prefix. `installed` is the same path with the
-   * prefix.
+   * Path of the installed executable on the target system. `installed` is the same path, prefixed with the
+   * directory that was given with `--root`.
    */
   to: string;
   installed: string;

@@ -22,8 +22,8 @@ import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
 import { pipeline } from "./pipeline.ts";
 
 /**
- * Number of checksum requests that are in flight at a time. The peer answers one at a time, and the queued
- * requests keep its disk busy during the round trip.
+ * Number of checksum requests that are in flight at a time while two copies of a volume are compared. The
+ * other node answers one at a time, and the queued requests keep its disk busy during the round trip.
  */
 const PENDING_CALLS = 3;
 

@@ -35,7 +35,10 @@ export class NameWatch {
     return this.#lost.size;
   }
 
-  /** Re-evaluates the name of a workload after a change of its instances or their nodes. */
+  /**
+   * Checks again whether another workload has the same name as the workload `id`. Call this after a change of
+   * the workload's instances or their nodes.
+   */
   check(id: string, nowMs: number): void {
     const before = this.#nameOf.get(id);
     const now = this.#instances.live(id)[0]?.state.sourceRequest?.name || undefined;

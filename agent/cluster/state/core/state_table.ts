@@ -369,7 +369,10 @@ export interface KnownState extends StateVersion {
   hash: bigint;
   workloads: ReadonlyMap<string, KnownWorkload>;
   bytes: number;
-  /** Tombstones in the last update. Stored because `signature` covers them. */
+  /**
+   * The tombstones (markers of removed workloads) in the node's last state update. They are stored because
+   * they are part of the data that `signature` signs.
+   */
   tombstones: readonly Tombstone[];
   signature: string;
   /** Whether `signature`, the node's signature over its state, was verified. */

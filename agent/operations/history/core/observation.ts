@@ -30,7 +30,7 @@ export interface ObservedService {
    * stopped.
    */
   replicas: readonly ObservedReplica[];
-  /** Additional replicas, for example during an update. */
+  /** The service's replicas that are not in `replicas`, for example additional ones during an update. */
   others: readonly ObservedReplica[];
   /** Whether `replicas` is empty because the service was stopped. */
   isStopped?: boolean;

@@ -136,7 +136,10 @@ export class AppBackups {
     if (!store.isKnown(name) && inventory.volumes(name).length === 0) throw notFound(name);
   }
 
-  /** Returns the host directories and the addresses of the shares that backups leave out. */
+  /**
+   * Returns the data that an application's backups do not include: the host directories to which its services
+   * write, and the addresses of the network shares that they mount.
+   */
   #directories(name: string): string[] {
     return [
       ...new Set(

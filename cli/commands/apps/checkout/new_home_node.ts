@@ -51,7 +51,10 @@ export interface NewHomeNode {
    * applications.
    */
   readonly mounts: readonly { path: string; volume: string; isShared?: boolean }[];
-  /** Paths at which this node mounted the volumes until now, and which will no longer be used. */
+  /**
+   * Paths at which this node has mounted the application's volumes until now, and which will no longer be
+   * used.
+   */
   readonly formerPaths: readonly string[];
 }
 
