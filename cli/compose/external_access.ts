@@ -76,7 +76,10 @@ export class AccessCollector {
     }
   }
 
-  /** Records an access that needs consent. `user` is the Compose key or the file that causes the access. */
+  /**
+   * Records that the Compose project accesses something external, for which the user's consent is needed.
+   * `user` is the Compose key or the file that causes the access.
+   */
   add(kind: ExternalAccess["kind"], name: string, user: string): void {
     const key = `${kind} ${name}`;
     const reach = this.#reaches.get(key) ?? { kind, name, usedBy: [] };

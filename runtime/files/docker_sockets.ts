@@ -101,7 +101,7 @@ export class DockerSockets implements AsyncDisposable {
     await Deno.remove(`${this.#dir}/${id}`, { recursive: true }).catch(ignoreMissing);
   }
 
-  /** Returns the ids of the containers that have a socket. */
+  /** Returns the ids of the containers for which the agent has created a Docker API socket. */
   owners(): Promise<string[]> {
     return directories(this.#dir);
   }

@@ -47,8 +47,8 @@ export interface ExecRelay {
     options: { process: ProcessSpec } & Pick<ExecOptions, "endsGroup" | "healthCheck">,
   ): ProcessSpec;
   /**
-   * Waits until the real process runs in the virtual machine, or throws the reason why it does not. `pid` is
-   * the pid of the relay process.
+   * Waits until an exec command is running inside the virtual machine. Throws the reason if it does not
+   * start. `pid` is the pid of the relay process that stands in for the command.
    */
   untilRunning(execId: string, options: { pid: number; signal?: AbortSignal }): Promise<void>;
   /**

@@ -225,8 +225,9 @@ export interface Primary {
    */
   serve(peers: readonly Peer[]): Promise<void>;
   /**
-   * Probes the daemons and peers, even if the volume is idle. Takes at most about `stallMs`. Call it twice a
-   * second, also during other calls, or less often while {@linkcode isIdle} is true.
+   * Probes the volume's QEMU daemons and its mirrors, even if the volume is idle. Takes at most about
+   * `stallMs`. Call it twice a second, even while other methods are running. It may be called less often
+   * while {@linkcode isIdle} is true.
    */
   check(stallMs: number): Promise<PrimaryState>;
   /**

@@ -21,7 +21,7 @@ export interface RuleEvent {
   /** `inet`, `ip` or `ip6`; events of other families are ignored. */
   family: string;
   table: string;
-  /** Chain of the rule; absent if a table was removed. */
+  /** The nftables chain of the added or removed rule. Absent if the event is the removal of a table. */
   chain?: string;
 }
 

@@ -46,7 +46,7 @@ const PIDS_SHARE = 0.25;
 /** Input of {@linkcode HostSpecBuilder.build}. */
 export interface SpecInput {
   container: ContainerSpec;
-  /** The `config` object of the image configuration. */
+  /** The image's name, and the `config` object from its OCI image configuration. */
   image: { name: string; config: unknown };
   netnsPath: string;
   /** The container's IPv4 address, for /etc/hosts. */

@@ -89,7 +89,10 @@ export class Ingress implements Feature {
   readonly #stack = new DisposableStack();
   readonly #signal = this.#stack.adopt(new AbortController(), (each) => each.abort()).signal;
   readonly #ticks = new Mutex();
-  /** The elections, by floating address or {@linkcode COMMAND}. */
+  /**
+   * The elections of the node that receives ingress traffic. The key is a floating address, or {@linkcode
+   * COMMAND} for the ingress command.
+   */
   readonly #elections = new Map<string, Election>();
   readonly #reach = new NodeReach();
   readonly #parsed: ParsedIngresses = new WeakMap();

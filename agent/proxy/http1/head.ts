@@ -262,7 +262,10 @@ export class ResponseHead extends Fields {
 
 /** Trailers of a chunked body (RFC 9112 §7.1.2). */
 export class Trailers extends Fields {
-  /** Parses `buffer[start, end)`, which ends with the empty line. Throws {@linkcode HttpError}: 400, 431. */
+  /**
+   * Parses the trailers in `buffer[start, end)`, which ends with the empty line. Throws {@linkcode HttpError}
+   * with the status 400 or 431.
+   */
   parse(buffer: Uint8Array, start: number, end: number, maxHeaders: number): void {
     this.resetFields();
     this.parseFields(buffer, start, end, maxHeaders);

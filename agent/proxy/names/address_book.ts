@@ -65,8 +65,8 @@ export class AddressBook {
     const owners = new Set(slots.map(({ owner }) => owner));
     const used = earlier.filter(([, { owner }]) => owners.has(owner));
     const unused = earlier.filter(([, { owner }]) => !owners.has(owner)).slice(-MAX_UNUSED_ADDRESSES);
-    // Put the unused addresses first in the map, with the longest unused at the front, so that they are
-    // released in that order.
+    // Put the unused virtual addresses first in the map, starting with the one that has been unused longest,
+    // so that they are released in that order.
     this.#slots = new Map([...unused, ...used]);
     const known = new Set(used.map(([, slot]) => keyOf(slot)));
     let room = MAX_VIRTUAL_ADDRESSES - known.size;

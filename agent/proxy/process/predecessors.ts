@@ -84,9 +84,11 @@ export class Predecessors {
   }
 
   /**
-   * Sends route changes to the older proxy processes, in which requests may still be waiting for a service.
-   * Sends nothing while those processes still accept new requests, because an older build may not understand
-   * a route's password or allow list.
+   * Sends route changes to the proxy processes that are being replaced, in which requests may still be
+   * waiting for a service.
+   *
+   * Sends nothing until those processes have stopped accepting new requests. They may run an older build,
+   * which might not understand a route's password or allow list.
    */
   follow(changes: RouteChanges): void {
     if (this.#areRetired) void this.call("update", changes, {});

@@ -83,9 +83,9 @@ export class LogSearch {
   }
 
   /**
-   * Waits until a followed log continues, and returns its new location. If the connection was lost (`isLost`), this can be the same
-   * node as before. Returns undefined on abort, or if the workload was stopped or has ended permanently. Throws `unavailable` after
-   * {@linkcode NEXT_LOG_MS}.
+   * Waits until the log of a followed workload continues, and returns the node that now has the log. If the
+   * connection was lost (`isLost`), this can be the same node as before. Returns undefined on abort, or if
+   * the workload was stopped or has ended permanently. Throws `unavailable` after {@linkcode NEXT_LOG_MS}.
    */
   async locateNext(
     { id, nodeId }: Location,

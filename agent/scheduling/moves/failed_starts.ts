@@ -217,9 +217,9 @@ export class FailedStarts implements AsyncDisposable {
       }
       throw error;
     }
-    // If the start that failed here was a failover, this node has no instance of the workload that could have
-    // moved with the volumes. So start the workload on the target node. Any other workload is started by its
-    // application's controller.
+    // If the workload failed to start on this node during a failover, there is no instance here that could
+    // have moved with the volumes. In that case, start the workload on the node that now has the volumes. In
+    // all other cases, the application's controller starts it.
     if (takeover === undefined || !this.#isWanted(request)) return;
     await placer.putBack({ ...request, workloadId: "" }, {
       ...takeover,

@@ -18,8 +18,9 @@ export interface IdleTakeoverOptions {
 }
 
 /**
- * Takes over the mirrored volumes that a new home node is waiting for, if their primary is unreachable and
- * runs no service whose failover would move them. Throws the errors of `Takeovers.failOver`.
+ * Fails over mirrored volumes that no service's failover would move. This applies if an application's new
+ * home node is waiting for the volumes, and their primary node is unreachable. Throws the errors of
+ * `Takeovers.failOver`.
  */
 export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: AbortSignal): Promise<void> {
   const due = options.volumeRecords.homes.nodes().flatMap((home) =>

@@ -200,8 +200,8 @@ export class Mover {
   }
 
   /**
-   * Stops the old instance in favor of the new one on `node`. Returns the reason if the old node rejects
-   * that.
+   * Stops a moved workload's old instance, so that only the new instance on `node` remains. Returns the
+   * reason if the old instance's node refuses.
    */
   async #endOld(workload: Movable, node: Target, { signal, by }: MoveOptions): Promise<string | undefined> {
     // Read the workload's generation number again, because the old instance may have restarted while the move

@@ -10,7 +10,10 @@ export type FileType = typeof FILE_TYPES[number];
 /** Type and name of a file in a repository. */
 export interface FileName {
   type: FileType;
-  /** SHA-256 of the content, 64 hexadecimal digits; empty for `config`. */
+  /**
+   * The file's name, which is the SHA-256 of its content as 64 hexadecimal digits. Empty for the repository's
+   * `config` file.
+   */
   name: string;
 }
 

@@ -234,7 +234,7 @@ export class RepositoryStore {
     }
   }
 
-  /** Returns an unused path for an incomplete file. */
+  /** Returns an unused temporary path in a backup repository, for a file that is still being written. */
   async #newDraft(repository: string): Promise<string> {
     const drafts = `${this.#path(repository)}/${DRAFTS}`;
     await makeDirectory(drafts, { mode: 0o700 });

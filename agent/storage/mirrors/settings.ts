@@ -516,8 +516,8 @@ export class SettingsManager {
   }
 
   /**
-   * Returns why no nodes can be found for `count` more copies of a volume, or undefined if they can. `having`
-   * lists the nodes that already have a copy.
+   * Checks whether there are enough nodes for `count` more copies of a volume. Returns the reason if there
+   * are not, otherwise undefined. `having` lists the nodes that already have a copy.
    */
   async #placementProblem(
     { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },

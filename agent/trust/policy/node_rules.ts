@@ -3,7 +3,10 @@ import { anyOf, glob, imagePattern, parseImageName } from "./pattern.ts";
 import { type Finding, requiresVm } from "./permission.ts";
 import type { NodeRules, Policy, Selector, TagRule } from "./policy.ts";
 
-/** Checks whether a node complies with a rule. Returns the violation, or undefined if there is none. */
+/**
+ * Checks whether a node complies with a rule of a placement policy. Returns the violation, or undefined if
+ * there is none.
+ */
 export type NodeCheck = (node: Candidate) => Finding | undefined;
 
 /** Definition of a rule that limits a numeric property of nodes. */

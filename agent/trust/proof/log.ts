@@ -191,7 +191,7 @@ export class ProofLog {
     this.#signature = entry.signature;
   }
 
-  /** Returns all complete lines. */
+  /** Returns all complete lines of the proof log file. */
   async lines(): Promise<string[]> {
     return await readLines(this.path);
   }

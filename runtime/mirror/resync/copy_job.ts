@@ -44,9 +44,9 @@ export function failing(image: object | string, rules: readonly object[]): objec
 }
 
 /**
- * Copies slices of blocks between two block nodes of a daemon, each slice with QEMU's backup job. A write to
- * a block of the running slice waits until that block is copied. The source node and the job are both called
- * `name`.
+ * Copies a disk's blocks between two block nodes of a QEMU daemon. It copies one slice (a batch of blocks) at
+ * a time, with QEMU's backup job. A write to a block of the current slice waits until that block is copied.
+ * The source node and the job are both called `name`.
  */
 export class CopyJob {
   readonly #daemon: Daemon;

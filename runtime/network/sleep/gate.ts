@@ -46,7 +46,8 @@ export interface SleepGate extends Disposable {
    */
   release(): void;
   /**
-   * Makes the connections fail that are being held for the sleeping workload. New connections are held again.
+   * Fails the connections that are currently being held for the sleeping workload. Later connections are held
+   * again.
    */
   refuse(): void;
 }

@@ -237,8 +237,9 @@ export const FETCH_ALL_RETRY_MS = 2_000;
  */
 export const DUPLICATE_HOLD_MS = 3_000;
 /**
- * Retry delay of the effects `end-duplicate`, `end-stopped` and `lose-name`, in milliseconds. Each effect is
- * repeated until the instance or name is gone.
+ * Delay before retrying to stop a duplicate or already stopped instance, or to make a workload give up its
+ * name, in milliseconds. These effects (`end-duplicate`, `end-stopped`, `lose-name`) are repeated until the
+ * instance or name is gone.
  */
 export const END_AGAIN_MS = 10_000;
 /**

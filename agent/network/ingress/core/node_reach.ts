@@ -33,8 +33,8 @@ export class NodeReach {
   }
 
   /**
-   * Starts a round of probes every {@linkcode REACH_MS}, and returns the ids of the nodes to probe now.
-   * `nowMs` is on a monotonic clock.
+   * Returns the ids of the nodes whose reachability must be probed now. The list is empty unless {@linkcode
+   * REACH_MS} has passed since the last round of probes. `nowMs` is on a monotonic clock.
    */
   tick(nowMs: number, view: PathView): string[] {
     if (nowMs < this.#dueMs) return [];

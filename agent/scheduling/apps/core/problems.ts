@@ -75,8 +75,8 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
 }
 
 /**
- * For a service without a healthy replica, returns an "unhealthy" problem if one of these instances still
- * receives requests.
+ * Returns an "unhealthy" problem if one of a service's instances fails its health check but still receives
+ * requests. Call this for a service that has no healthy replica.
  */
 export function unhealthyProblem(service: string, instances: readonly ListedInstance[]): Problem | undefined {
   const instance = instances.find(isOnlyUnhealthy);

@@ -30,8 +30,8 @@ export function leftFilesProblem(
     const path = realPath(mount.source);
     if (leftAt === `${node}:${path}` || managed.some((each) => isWithin(path, each.path))) return [];
     if (lacksFiles(mount)) return { name, text: `${path} does not have the files that are at ${leftAt}` };
-    // The path has files, but warn anyway if it is writable. The files may come from an earlier deployment or
-    // a Git clone, and so be older than the service's current data.
+    // The bind mount's source has files, but warn anyway if the mount is writable. The files may come from an
+    // earlier deployment or a Git clone, and so be older than the service's current data.
     return mount.readOnly ? [] : { name, text: `${path} may be older than ${leftAt}` };
   });
   if (lacking.length === 0) return undefined;

@@ -72,7 +72,10 @@ export type RescheduleAction =
 export interface RescheduleResult {
   generation: bigint;
   ok: boolean;
-  /** Whether the attempt was skipped because another attempt is already in progress. */
+  /**
+   * Whether this attempt to reschedule the workload was skipped, because another attempt is already in
+   * progress.
+   */
   isContended?: boolean;
 }
 

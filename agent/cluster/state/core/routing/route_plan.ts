@@ -134,8 +134,8 @@ export class RoutePlan {
   readonly #invalid = new Set<string>();
   readonly #plans = new Map<string, Plan>();
   /**
-   * For each route group, the ids of its workloads and the cached plan. The plan is absent while it is
-   * outdated.
+   * For each application or standalone workload, the ids of its workloads and its cached routes (`planned`).
+   * The routes are absent while they are outdated.
    */
   readonly #groups = new Map<string, { ids: Set<string>; planned?: PlannedGroup }>();
   /**
