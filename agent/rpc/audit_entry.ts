@@ -24,7 +24,7 @@ export interface AuditEntry {
   from: string;
   /** Name of the method (see `callName`), or the HTTP path. */
   call: string;
-  /** Id or name of the workload, volume or other object of the call. */
+  /** Id or name of the workload, volume or other object that the audited API call acts on. */
   object?: string;
   /**
    * Outcome of the call: `ok`, `started` (a stream that has not ended yet), `named` (the call gave an image a

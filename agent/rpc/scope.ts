@@ -15,7 +15,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
  * `TokenScope` in agent/api/scope.ts.
  */
 export interface Scope {
-  /** The scope as `token list` shows it, such as "web,web-*". */
+  /** The token's scope as `token list` shows it, such as "web,web-*". */
   readonly name: string;
   /** Reports whether the scope includes the name of an application, or of a workload that belongs to no application. */
   covers(name: string): boolean;

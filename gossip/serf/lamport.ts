@@ -19,7 +19,7 @@ export class LamportClock {
     return this.#time;
   }
 
-  /** Number of Lamport times that were rejected as implausible. */
+  /** Number of Lamport times from received messages that this clock has rejected as implausibly far ahead. */
   get refused(): number {
     return this.#refused;
   }

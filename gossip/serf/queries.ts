@@ -64,8 +64,8 @@ export interface QueryOptions {
 }
 
 /**
- * Thrown when a command of the application fails or is rejected, such as a join without a response or a query that is
- * too long.
+ * Thrown when a Serf operation fails or is rejected, such as a join without a response or a query that is too
+ * long.
  */
 export class SerfError extends Error {
   override readonly name = "SerfError";

@@ -36,7 +36,7 @@ export interface Restarted {
 
 export interface RestartContainerOptions extends RestartOptions {
   signal: AbortSignal;
-  /** Whether to create the new task without starting it. */
+  /** Whether the restart only creates the container's new containerd task, without starting it. */
   isPrepared?: boolean;
 }
 

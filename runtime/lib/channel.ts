@@ -76,7 +76,7 @@ export class EventFanout<T> {
   /** Number of readers that were disconnected because they were too slow. */
   cutOff = 0;
 
-  /** Number of current readers. */
+  /** Number of subscribers that are currently reading the events. */
   get readers(): number {
     return this.#readers.size;
   }

@@ -58,7 +58,7 @@ export class KnownAddresses {
     });
   }
 
-  /** Waits for pending writes. */
+  /** Waits until the pending writes of the members' addresses to disk have finished. */
   async flush(): Promise<void> {
     await this.#writing.waitForUnlock();
   }

@@ -91,7 +91,10 @@ export class Recorder implements Disposable {
     this.#startedMs = options.startedMs;
   }
 
-  /** Starts recording. Call it once the store is loaded and this node has had time to join. */
+  /**
+   * Starts recording the history of events and incidents. Call it once the stored history is loaded and this
+   * node has had time to join the cluster.
+   */
   start(lastRun: LastRun | undefined): void {
     const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options;
     const early = this.#early ?? [];

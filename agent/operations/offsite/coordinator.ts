@@ -587,8 +587,8 @@ function splitApplications(
 }
 
 /**
- * Makes the nodes upload their volumes. Throws only if the target is full; all other errors are returned as
- * problems.
+ * Makes the nodes upload their volumes to the offsite backup target. Throws only if that target is full; all
+ * other errors are returned as problems.
  */
 async function uploadAll(
   { core, upload }: ClusterSources,

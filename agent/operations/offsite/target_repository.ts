@@ -158,8 +158,8 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   /**
-   * Lists the snapshots. Every use of a target starts with this. Throws `precondition` if a snapshot has a
-   * format that this version cannot read.
+   * Lists the restic snapshots in the offsite repository. Every use of that repository starts with this call.
+   * Throws `precondition` if a snapshot has a format that this version cannot read.
    */
   async list(): Promise<Snapshot[]> {
     const snapshots = parseSnapshots(

@@ -18,7 +18,7 @@ export const HOP_SERVER_NAME = "node.hypercore.internal";
 
 /** Metadata of a client's request that a node's proxy adds when it forwards the request to another node. */
 export interface HopField extends Origin {
-  /** Workload id; sent in lower case. */
+  /** Id of the workload that the request is for. It is sent in lower case. */
   id: string;
   /** Host port on which the forwarding node received the request. */
   hostPort: number;

@@ -37,7 +37,7 @@ export interface PassthroughCoreOptions {
   onResponse: (stream: PassthroughStream) => void;
 }
 
-/** A request and the state of its response. */
+/** An HTTP/2 request that the proxy passes through to a workload, and the state of its response. */
 export interface PassthroughStream {
   readonly startedMs: number;
   /** Head of the request. */

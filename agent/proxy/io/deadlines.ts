@@ -8,8 +8,8 @@ export interface Watched {
    */
   deadlineMs: number;
   /**
-   * Called in every periodic check after the deadline has passed, until `deadlineMs` is postponed or the
-   * object is removed.
+   * Called at every periodic check once the deadline has passed, until `deadlineMs` is postponed or this
+   * object is removed from {@linkcode Deadlines}.
    */
   onDeadline(): void;
 }

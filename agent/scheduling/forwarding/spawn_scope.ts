@@ -142,8 +142,8 @@ export const SPAWN_FIELDS: FieldRules = [
 ];
 
 /**
- * Returns field rules that reject values that would weaken a workload's isolation, and so let it reach other
- * workloads.
+ * Returns a validation rule for each of the given fields of a spawn request. Each rule rejects values that
+ * would weaken the workload's isolation from other workloads.
  */
 function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
   return Object.fromEntries(

@@ -167,8 +167,8 @@ async function movedVolumes(
   { manager, apps }: TransferServiceOptions,
   { id, companionIds }: { id: string; companionIds: readonly string[] },
 ): Promise<string[]> {
-  // Skip the accompanying workloads that no longer exist on this node. The caller may not know yet that they
-  // have stopped.
+  // List the moving workload and the workloads that move with it. Skip any of the latter that no longer exist
+  // on this node, because the calling node may not know yet that they have stopped.
   const members = [manager.get(id), ...companionIds.flatMap((each) => manager.find(each) ?? [])];
   const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
   const { replica } = members[0].spec;

@@ -43,8 +43,8 @@ export class Eligibility implements GroupEligibility {
    */
   ofEach(requests: readonly VmSpawnRequest[], { nodeId, signal }: Asked): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
-    // Tell the node to ignore any earlier instances of these workloads that it still has, when it checks
-    // whether the requests fit.
+    // Collect the workloads' ids. When the asked node checks whether the requests fit, it must ignore any
+    // earlier instances of these workloads that it still has.
     const ids = requests.flatMap(({ workloadId }) => workloadId || []);
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => ({ ...withoutSecrets(withoutVolumes(request)), node: "" })),

@@ -10,8 +10,8 @@ export function canBeReplaced({ type, subpath }: Mount): boolean {
 }
 
 /**
- * Describes what happened to the source of a mount, for `check` and `up`. Returns a predicate without a
- * subject, such as "still has …".
+ * Describes what happened to the source of a workload's mount, for `check` and `up`. The text is a sentence
+ * without its subject, such as "still has the old /srv/x at /data, which was moved".
  */
 export function replacedText({ source, target, cause, location }: ReplacedMount): string {
   const mount = `still has the old ${source} at ${target}`;

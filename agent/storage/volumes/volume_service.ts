@@ -50,7 +50,10 @@ type Volumes = ServiceImpl<typeof VolumeService>;
 /** How long listing the volume operations waits for each node, in milliseconds. */
 const OPERATIONS_MS = 2_000;
 
-/** This node's volumes with the workloads that use them; see `WorkloadManager`. */
+/**
+ * Lists this node's volumes with the workloads that use them, and removes unused volumes. Implemented by
+ * `WorkloadManager`.
+ */
 export interface UsedVolumes {
   volumes(): Promise<(ListedVolume & { usedBy?: string })[]>;
   /** Removes a volume. Throws `precondition` if a workload uses it. */

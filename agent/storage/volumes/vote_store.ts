@@ -24,7 +24,7 @@ export interface VoteStoreOptions {
  * has the latest known state of each volume that this node has used.
  */
 export class VoteStore implements AsyncDisposable {
-  /** Id of this voter. */
+  /** Id under which this node votes (as a Paxos acceptor). */
   readonly id: string;
   /** Called when this node learns a newer value of a volume's replicated state. */
   onChosen: (value: Register) => void = () => {};

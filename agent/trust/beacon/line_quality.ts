@@ -1,6 +1,6 @@
 /** Outcome of a gossip probe. */
 export interface ProbeResult {
-  /** Name of the peer. */
+  /** Name of the node that was probed. */
   node: string;
   /**
    * How the probe was acknowledged. `direct`: within the timeout. `late`: after the timeout, or by an indirect probe through

@@ -78,7 +78,7 @@ export class CommandProbe implements AsyncDisposable {
     return this.#shell === undefined && !this.#hasNoShell;
   }
 
-  /** Runs the command once. Aborting `signal` kills the command's process group. */
+  /** Runs the health check command once. Aborting `signal` kills the command's process group. */
   async run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult> {
     try {
       if (this.needsShell) await this.#openShell(signal);

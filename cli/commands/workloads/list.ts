@@ -112,7 +112,10 @@ function table(workloads: readonly WorkloadJson[], width: number | undefined): s
   );
 }
 
-/** Returns the names that select a workload. */
+/**
+ * Returns the names by which a user can select a workload on the command line, such as its id or
+ * `APP/SERVICE`.
+ */
 function namesOf({ id, sourceRequest }: WorkloadState): string[] {
   const { name = "", replica, job } = sourceRequest ?? {};
   if (replica === undefined) return [id, name, job?.application ?? ""].filter(Boolean);

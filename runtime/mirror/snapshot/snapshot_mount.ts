@@ -39,8 +39,8 @@ export class SnapshotMount {
   ): Promise<void> {
     const mode = await this.#loopMode(file, signal);
     await Deno.mkdir(this.root);
-    // Use a stable loop device. restic stores the device number with each file, and would store all
-    // directories again if the number changed.
+    // Use a loop device with a stable device number. restic stores the device number with each file, and
+    // would store all directories again if the number changed.
     await mountOnLoop(file, { at: this.root, mode, hasStableNumber: true });
     const { device } = readMounts().find(({ path }) => path === this.root)!;
     const path = `/sys/fs/ext4/${basename(await Deno.readLink(`/sys/dev/block/${device}`))}/errors_count`;
@@ -52,8 +52,9 @@ export class SnapshotMount {
   }
 
   /**
-   * Throws if ext4 has counted an error, so that a read may have failed. Readers do not always notice,
-   * because ext4 skips directory blocks that it cannot use.
+   * Throws if ext4 has recorded an error since the snapshot was mounted, which means that a read may have
+   * failed. Programs that read the snapshot do not always notice, because ext4 skips directory blocks that it
+   * cannot use.
    */
   check(): void {
     if (this.#errors === undefined) return;

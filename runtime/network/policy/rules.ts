@@ -85,7 +85,10 @@ export interface Uplink {
 export interface RoutedSubnets {
   /** The subnets of this node; at least one. */
   own: readonly string[];
-  /** The subnets of other nodes. If absent, the rules for them stay as the previous agent left them. */
+  /**
+   * The subnets of other nodes. If absent, the policy routing rules for those subnets stay as the previous
+   * agent process left them.
+   */
   peers?: readonly string[];
 }
 

@@ -95,7 +95,10 @@ export class HopPort implements Feature {
     await this.#announce();
   }
 
-  /** Updates the proxy. Call it after a change of the cluster keys. With `lostAddress`, also closes the connections from this address. */
+  /**
+   * Tells the proxy again which nodes are members of the cluster. Call it after a change of the cluster keys.
+   * With `lostAddress`, the proxy also closes the connections from that address.
+   */
   renew({ lostAddress }: { lostAddress?: string } = {}): void {
     if (this.port === undefined) return;
     this.#lostAddress = lostAddress ?? this.#lostAddress;

@@ -4,7 +4,7 @@ import { createHash, createHmac, createPrivateKey, createPublicKey, type KeyObje
 /** Credentials for external account binding, which a certificate authority issues to its customers (RFC 8555 §7.3.4). */
 export interface ExternalAccount {
   kid: string;
-  /** HMAC key, base64url. */
+  /** HMAC key that the certificate authority has issued for the account, in base64url. */
   key: string;
 }
 

@@ -12,7 +12,10 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
-/** The kinds of required traffic whose failure takes services down, and is therefore critical. */
+/**
+ * The kinds of network traffic without which services go down. A failed probe of one of these kinds is
+ * reported as critical.
+ */
 const CRITICAL = ["names", "services", "remote", "proxy", "forwarding", "tunnel"];
 /** Number of ports that every node probes on its peers. */
 const PORTS_PER_PEER = 3;
