@@ -21,7 +21,10 @@ export class Broadcast {
   constructor(
     readonly message: Uint8Array,
     readonly subject: Subject | undefined,
-    /** Maximum number of transmissions. If the queue's limit is lower, that limit applies. */
+    /**
+     * Maximum number of times that this broadcast is sent. If the queue's retransmit limit is lower, that
+     * limit applies.
+     */
     readonly sends: number,
     readonly onEnd: ((end: BroadcastEnd) => void) | undefined,
   ) {}
@@ -236,7 +239,8 @@ export class BroadcastQueue {
         picked[ended++] = broadcast;
       }
     }
-    // The callbacks run last, because they may queue more broadcasts.
+    // Call the `onEnd` callbacks of the finished broadcasts last, because the callbacks may queue more
+    // broadcasts.
     for (let i = 0; i < ended; i++) picked[i].onEnd?.("sent");
     picked.length = 0;
     return used;

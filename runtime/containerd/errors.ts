@@ -2,7 +2,7 @@ import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
-/** Description of a failed call, for the error message. */
+/** Description of a failed call to containerd, for the error message. */
 export interface FailedCall {
   /** Verb phrase that completes "Cannot …" in the error message, such as `delete task "web"`; see {@linkcode describeCall}. */
   what: string;

@@ -7,7 +7,10 @@ import { sleep } from "../lib/async.ts";
 const SLICE_BYTES = 512;
 /** Time that a client is charged for a connection, and for each slice that it sends, in milliseconds. */
 const INPUT_COST_MS = 2;
-/** A client is charged one millisecond for each write to it, and one more for this many bytes. */
+/**
+ * Number of output bytes that cost one millisecond of a client's rate limit, which is measured in time. Each
+ * write to the client costs one further millisecond.
+ */
 const OUTPUT_BYTES_PER_MS = 4096;
 /** Additional charge for each piece of a write, in milliseconds. A log line in an HTTP chunk has four pieces. */
 const PIECE_COST_MS = 0.025;

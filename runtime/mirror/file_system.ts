@@ -216,7 +216,10 @@ export class FileSystem {
     }
   }
 
-  /** Reserves the space beyond `limitBytes`, so that no user, not even root, can use it. */
+  /**
+   * Limits the usable size of this ext4 file system to `limitBytes`, by reserving the remaining space. Not
+   * even root can use the reserved space.
+   */
   async limit(limitBytes: number): Promise<void> {
     const setting = `/sys/fs/ext4/${this.#loopName()}/reserved_clusters`;
     const { total } = await diskLevelOf(this.#root);

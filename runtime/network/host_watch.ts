@@ -35,7 +35,7 @@ export interface HostWatchOptions {
    * route to the IPv6 internet, so that it can enable IPv6 for them.
    */
   hasIpv6: () => boolean;
-  /** Called at every poll, unless the previous call is still running. */
+  /** Called at each periodic check of the host's network, unless the previous call is still running. */
   poll: () => Promise<void>;
   log: Log;
 }

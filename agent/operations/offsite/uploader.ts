@@ -127,8 +127,9 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Takes snapshots of the volumes that have none for this backup yet, and copies all snapshots to the
-   * target, except those of volumes that miss the deadline. Throws the errors of the target.
+   * Uploads this node's volumes for an offsite backup. First takes a snapshot of each volume that has none
+   * for this backup yet. Then copies the snapshots to the offsite repository, except for volumes that miss
+   * the deadline. Throws if the offsite repository reports an error.
    */
   upload({ label, pendingVolumes, acceptsLate }: UploadRequest, signal: AbortSignal): Promise<Upload> {
     const { manager, apps } = this.#options;

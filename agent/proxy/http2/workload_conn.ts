@@ -51,7 +51,7 @@ export class Http2WorkloadConn implements Conn {
     const canEnd = type === FrameType.Headers || type === FrameType.Data;
     if (type === FrameType.Reset || (canEnd && (flags & Flag.EndStream) !== 0)) this.#end(stream);
   });
-  /** Highest stream id so far. */
+  /** Highest HTTP/2 stream id seen on this connection so far. */
   #last = 0;
   /**
    * Number of bytes at the start of the next write that were already parsed: the previous write was partial, and the caller repeats

@@ -367,7 +367,7 @@ class Relay implements Occupant {
     this.#end(closeQuietly);
   }
 
-  /** Resets both connections. */
+  /** Closes both connections of the relay with a TCP reset. */
   abort(): void {
     this.#end((conn) => this.context.closer.reset(conn));
   }

@@ -52,7 +52,9 @@ export class RawConnection implements Disposable {
     return this.text;
   }
 
-  /** Reads once; false at the end of the stream. */
+  /**
+   * Reads once from the connection, and appends the data to `text`. Returns false at the end of the stream.
+   */
   async readOnce(): Promise<boolean> {
     const buffer = new Uint8Array(65536);
     try {

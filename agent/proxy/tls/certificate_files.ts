@@ -31,7 +31,7 @@ export interface CertificateOptions {
   certFile: string;
   keyFile: string;
   pollMs: number;
-  /** Called with each valid new key pair. */
+  /** Called with the new certificate and key whenever their files have changed and are valid. */
   onChange(pair: KeyPair): void;
   /**
    * Called if the changed certificate and key files are unusable. Consecutive identical errors are reported

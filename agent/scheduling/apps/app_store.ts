@@ -446,8 +446,8 @@ export class AppStore
   isWithheld(name: string): boolean {
     const rollout = this.rollout(name)?.value;
     if (rollout?.opensWith) return !this.rollout(rollout.opensWith)?.value.serving;
-    // An application without revisions also counts as withheld, because `every` is true for an empty list.
-    // That keeps its routes hidden during its removal, which deletes the revisions first.
+    // An application that has no revisions also keeps its routes hidden, because `every` is true for an empty
+    // list. This matters during the application's removal, which deletes the revisions first.
     return !rollout?.serving && this.revisions(name).every(({ value }) => value.isWithheld);
   }
 

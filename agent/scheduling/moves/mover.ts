@@ -464,8 +464,9 @@ class GroupMove {
       by,
     });
     this.nodeId = nodeId;
-    // First remove the group's other workloads from the node to which they were being moved. An instance that
-    // has permanently failed there would otherwise stay listed, and count as the replica.
+    // The workloads that were moving together with this one may still have instances on the failed move's
+    // destination node. Remove those first, because an instance that has permanently failed there would stay
+    // listed and count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));
     const failure = await this.#follow(others, nodeId);
     if (failure !== undefined) throw new Error(failure);

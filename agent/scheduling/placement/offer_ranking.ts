@@ -202,7 +202,7 @@ export class OfferRanking {
     return chosen;
   }
 
-  /** Number of nodes that were queried. */
+  /** Number of nodes that were asked whether they can run the workload. */
   get askedCount(): number {
     return this.#asked.size;
   }

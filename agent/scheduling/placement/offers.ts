@@ -37,7 +37,7 @@ export type OfferAnswer =
   | { kind: "refusal"; member: ClusterMember; reason: string };
 
 /**
- * Whether to wait for further responses:
+ * Whether to keep waiting for more nodes to say if they can run a workload:
  *
  * - `settled`: stop waiting
  * - `enough`: stop unless another response arrives within {@linkcode LATECOMER_MS}
@@ -48,7 +48,7 @@ export type Wait = "settled" | "enough" | "open";
 export interface AskForOffers {
   /** Members from which to request offers, excluding this node. */
   members: readonly ClusterMember[];
-  /** How long to wait for the responses, in milliseconds. */
+  /** How long to wait for the nodes to say whether they can run the workload, in milliseconds. */
   timeoutMs: number;
   signal?: AbortSignal;
   /**

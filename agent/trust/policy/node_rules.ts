@@ -246,7 +246,10 @@ function rounded(value: number): number {
 export interface Tally {
   /** Returns the topology domain of a node, or undefined if the node lacks the selector's tag. */
   domainOf(node: Candidate): string | undefined;
-  /** Returns the number of selected workloads in a topology domain. */
+  /**
+   * Returns the number of workloads that match the selector in a topology domain: on one node, or on all
+   * nodes that have the same value of a tag.
+   */
   count(domain: string): number;
 }
 

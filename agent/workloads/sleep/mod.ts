@@ -46,7 +46,7 @@ export const PREPARE_AGAIN_MS = 5_000;
  */
 const CAPACITY_POLL_MS = 2_000;
 
-/** A workload that is awake and may fall asleep. */
+/** Tracks how long a running workload has been idle, so that it can be put to sleep. */
 interface Watch {
   workload: Workload;
   container: ContainerInfo;

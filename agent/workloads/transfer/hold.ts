@@ -168,8 +168,8 @@ export function giveWorkload(
 }
 
 /**
- * Retries a write until containerd confirms or rejects it. If the result stayed unknown, this agent and a restarted one could
- * disagree about whether the workload was handed over.
+ * Retries a write until containerd confirms or rejects it. If the result stayed unknown, this agent and a
+ * restarted agent could disagree about whether a moving workload was handed over to its new node.
  */
 async function storeUntilAnswered(context: WorkloadContext, write: () => Promise<void>): Promise<void> {
   await retry(write, {

@@ -28,7 +28,7 @@ export const NO_RESTART_VARIABLE = "HYPERCORE_NO_RESTART";
 
 /** Directories of the installation. */
 export interface Layout {
-  /** Parent directory of `bin` and `share`. */
+  /** Installation prefix, such as `/usr/local`: the parent directory of `bin` and `share`. */
   prefix: string;
   /** Directory of the systemd unit. */
   unitDir: string;

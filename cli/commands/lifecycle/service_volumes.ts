@@ -13,7 +13,7 @@ import type { Targets } from "./targets.ts";
 
 type Command = Pick<Targets, "api" | "options" | "io">;
 
-/** A service with what it mounts. */
+/** A service of an application, together with the service's mounts. */
 export interface MountingService {
   application: string;
   service: string;

@@ -48,7 +48,7 @@ export interface Outcome {
 export interface SessionOptions {
   /** Name of the machine in messages. */
   label: string;
-  /** Value of `--prefix`. */
+  /** Value of `--prefix`, the directory under which Hypercore is installed on the machine. */
   prefix: string;
   io: Io;
   signal: AbortSignal;

@@ -16,7 +16,7 @@ export interface ManagedPath {
   volume: string;
   /** Absolute path of the managed directory. */
   directory: string;
-  /** The path relative to `directory`; empty for the directory itself. */
+  /** The path relative to the managed directory. Empty if the path is the managed directory itself. */
   rest: string;
 }
 

@@ -246,8 +246,8 @@ export class CopyJob {
   }
 
   /**
-   * Waits for the job to finish, and returns its outcome. Returns undefined if there is no job, or if it was
-   * canceled after `limitMs`.
+   * Waits for QEMU's copy job to finish, and returns the outcome. Returns undefined if there is no such job,
+   * or if it was canceled because it took longer than `limitMs`.
    */
   async #finish(limitMs: number): Promise<JobInfo | undefined> {
     const id = this.name;

@@ -54,7 +54,10 @@ export interface GroupPlan {
    * the workload's unfinished move is completed; otherwise, such a move is rolled back.
    */
   workloads: { workload: WorkloadInfo; obstacle?: string; isMoved?: boolean }[];
-  /** Id of the live node that already has some of the volumes, after a move or an interrupted recovery. */
+  /**
+   * Id of the live node that already has some of this group's volumes, after a move or an interrupted
+   * recovery.
+   */
   nodeId?: string;
 }
 

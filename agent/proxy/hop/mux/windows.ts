@@ -43,8 +43,9 @@ export class ReceiveWindow {
   }
 
   /**
-   * Accounts for consumed data. Returns the credit for a window update; 0 if none is due. `isEmpty`: whether the reader has
-   * consumed all received data.
+   * Records that the stream's reader has consumed `bytes` bytes. Returns the number of bytes to announce in a
+   * flow-control window update, or 0 if no update is due. `isEmpty` says whether the reader has consumed all
+   * received data.
    */
   consume(bytes: number, isEmpty: boolean, timing: { now: () => number; roundTripMs: number }): number {
     this.#consumed += bytes;

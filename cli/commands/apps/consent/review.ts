@@ -40,7 +40,10 @@ export interface Consent {
    * (`reaches`). Absent if `--yes` is enough.
    */
   readonly doubt?: string;
-  /** The consent to store once the user agrees. Absent if it equals the stored consent. */
+  /**
+   * The user's consent to the project's accesses outside its directory, to be stored once the user agrees.
+   * Absent if the same consent is already stored.
+   */
   readonly granted?: StoredConsent;
 }
 

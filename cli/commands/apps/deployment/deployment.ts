@@ -110,7 +110,7 @@ export type DeployFields = Partial<
 export interface CopiedDirectory {
   /** The name of the directory in messages to the user. */
   readonly label: string;
-  /** Absolute path, without symbolic links. */
+  /** Absolute path of the directory to copy, without symbolic links. */
   readonly path: string;
   readonly volume: string;
   readonly sizeBytes: number;

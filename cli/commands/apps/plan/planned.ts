@@ -20,7 +20,7 @@ export interface Planned extends Readonly<Deployment> {
   readonly migration?: Migration;
   /** This deployment's sections of the confirmation prompt. */
   readonly paragraphs: readonly Paragraph[];
-  /** Fields for the result of `--json`. */
+  /** Fields that this deployment's plan adds to the `--json` output. */
   readonly json: Readonly<Record<string, unknown>>;
 }
 

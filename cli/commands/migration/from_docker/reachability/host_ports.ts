@@ -37,8 +37,8 @@ export interface Use {
   /** Whether the ports to which the service connects (`ports`) are known for certain, rather than guessed. */
   isExact: boolean;
   /**
-   * The setting or file that mentions the host. Absent for a connection found in the kernel's connection
-   * table.
+   * The service's setting or file in which the destination host was found. Absent if the connection was found
+   * in the kernel's connection table.
    */
   place?: string;
   /**
