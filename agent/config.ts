@@ -200,7 +200,7 @@ export interface IngressConfig {
 export interface AcmeConfig {
   /** URL of the certificate authority's ACME directory. */
   directory: string;
-  /** Contact email address of the account. */
+  /** Contact email address for the account at the certificate authority. */
   email?: string;
   /** External account binding (EAB): key id and HMAC key from the authority; `key` is base64url. */
   external?: { kid: string; key: string };

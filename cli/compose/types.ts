@@ -173,8 +173,8 @@ export interface BuildInput {
   /** The command-line argument of the image builder in which this path appears. */
   argument?: string;
   /**
-   * The path exactly as it is written at the end of `argument`. Set only if that argument contains more than
-   * the path.
+   * This path as it is spelled at the end of `argument`, the image builder's command-line argument. Absent if
+   * the argument consists only of the path.
    */
   text?: string;
 }

@@ -33,7 +33,10 @@ export interface Note {
 /** How a note is merged into one sentence with notes that say the same about other subjects. */
 export interface Merging {
   subject: string;
-  /** Returns the sentence for a list of several subjects. Notes merge if their sentences are equal. */
+  /**
+   * Returns the note's sentence, with `subjects` as the list of things that it is about. Two notes are merged
+   * if they yield the same sentence for the same `subjects`.
+   */
   sentence(subjects: string): string;
 }
 

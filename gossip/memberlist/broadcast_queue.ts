@@ -1,4 +1,4 @@
-/** Reason why a broadcast left the queue. */
+/** Why a broadcast was removed from the queue of gossip messages. */
 export type BroadcastEnd = "sent" | "replaced" | "dropped";
 
 /**

@@ -5,7 +5,10 @@ import { sleep } from "../lib/async.ts";
 
 /** Maximum number of bytes that are passed to the server at once. It limits the work between two pauses. */
 const SLICE_BYTES = 512;
-/** Time that a client is charged for a connection, and for each slice that it sends, in milliseconds. */
+/**
+ * Clients are rate-limited by the processing time that they are assumed to cause. This is the time charged
+ * for each new connection, and for each chunk of input, in milliseconds.
+ */
 const INPUT_COST_MS = 2;
 /**
  * Number of output bytes that cost one millisecond of a client's rate limit, which is measured in time. Each

@@ -74,7 +74,9 @@ export class Hashing {
  * pages, and a small write by the agent would write the rest of such a page back.
  */
 export class Image {
-  /** Whether daemons that start from now on store written zeros as holes. */
+  /**
+   * Whether QEMU daemons that start from now on leave holes in the sparse image file when zeros are written.
+   */
   skipsZeros = false;
   readonly #calls: SystemCalls;
 

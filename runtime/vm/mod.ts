@@ -92,7 +92,10 @@ export interface VmRequest {
   spec: RuntimeSpec;
   vm: ResolvedVm;
   network: Pick<ContainerNetwork, "address" | "gateway" | "hasIpv6" | "firstHostId">;
-  /** Directory for mounts, which the caller removes once the task is created. */
+  /**
+   * Directory for the temporary mounts that starting the virtual machine needs. The caller removes it once
+   * containerd has created the task.
+   */
   mountDir: string;
   /** The container's in-memory files, such as secrets. */
   files?: StartInputs["files"];

@@ -51,7 +51,7 @@ export interface HttpAppOptions {
   audit: Audit;
   log: Log;
   version: string;
-  /** Services of the API port, for the OpenAPI document. */
+  /** The gRPC services that the API offers. They are described in the OpenAPI document. */
   services: readonly DescService[];
   /** Readiness check. Throws an Error with the reason if the node cannot accept workloads. */
   ready: () => Promise<void>;

@@ -115,7 +115,10 @@ export class CallBackPorts implements Disposable {
     }
   }
 
-  /** The host and ports that the member should probe. */
+  /**
+   * The host and ports of this joining node, which a cluster member should try to reach before it admits the
+   * node.
+   */
   get request(): { host: string; ports: { purpose: Purpose; port: number }[] } {
     const ports = Array.from(this.#ports, ([purpose, port]) => ({ purpose, port }));
     return { host: this.#addresses.announced.host, ports };

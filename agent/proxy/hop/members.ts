@@ -9,7 +9,10 @@ export const NEW_MEMBER_WAIT_MS = 2_000;
  * and the certificates of the other members' proxies.
  */
 export class HopMembers {
-  /** This node's credentials. Absent until the agent has sent them. */
+  /**
+   * The credentials with which this node's proxy authenticates itself to other proxies. Absent until the
+   * agent has sent them.
+   */
   own?: HopCredentials;
   #certificates: ReadonlyMap<string, string> = new Map();
   /**

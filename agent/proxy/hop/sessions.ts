@@ -167,7 +167,10 @@ class Peer {
     return this.#dialling ??= this.#dialForAll().finally(() => this.#dialling = undefined);
   }
 
-  /** Opens an additional session in the background. After a failure, the next attempt is delayed by {@linkcode AHEAD_RETRY_MS}. */
+  /**
+   * Opens an additional session to the other node's proxy in the background, before a request needs it. After
+   * a failure, the next attempt is delayed by {@linkcode AHEAD_RETRY_MS}.
+   */
   #dialAhead(): void {
     const { deadlines } = this.options;
     if (deadlines.nowMs < this.#notAheadUntilMs) return;

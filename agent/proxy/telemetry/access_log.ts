@@ -95,7 +95,9 @@ export function loggedRequest(head: RequestHead, buffer: Uint8Array): LoggedRequ
   };
 }
 
-/** Truncates a field, and escapes all characters that could end the field or the line. */
+/**
+ * Truncates a field of an access log line, and escapes all characters that could end the field or the line.
+ */
 function escape(text: string): string {
   return text.slice(0, MAX_FIELD_CHARS).replace(/["\\]/g, "\\$&")
     .replace(/[^\x20-\x7e]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);

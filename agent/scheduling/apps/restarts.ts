@@ -159,7 +159,8 @@ export class Restarts {
   async *#rerun(ids: readonly string[], run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
     const { changes } = this.#options;
     const { application, by, client, signal } = run;
-    // Another command may have replaced these replicas in the meantime.
+    // Do nothing if none of these replicas belongs to the serving revision any more. Another command may have
+    // replaced them in the meantime.
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))) {
       return undefined;
     }

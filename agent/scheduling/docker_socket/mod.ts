@@ -88,7 +88,8 @@ function clientOptions(
     async measure(workloadId, signal) {
       const read = async (ids: string[]) =>
         await stats.read(create(ReadStatsRequestSchema, { ids }), contextOf(signal));
-      // Report zero counters if reading the statistics fails, which happens if the workload was just removed.
+      // The statistics cannot be read if the workload was just removed. Report all counters as zero in that
+      // case.
       const response = workloadId === undefined ? undefined : await read([workloadId]).catch(() => undefined);
       return { ...create(WorkloadStatsSchema, response?.workloads?.at(0)), atMs: Date.now() };
     },

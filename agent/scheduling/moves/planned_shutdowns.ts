@@ -7,7 +7,7 @@ const FILE = "shutdowns.json";
 
 /** The content of the file `shutdowns.json`. */
 interface Stored {
-  /** Times of the recent shutdowns, in milliseconds since the epoch. */
+  /** Times of this machine's recent planned shutdowns, in milliseconds since the epoch. */
   timesMs: number[];
   /**
    * Keys of the groups of services that moved to other nodes because this machine was last shut down. The

@@ -80,9 +80,9 @@ export function chooseByDirectories<N extends NodeAttributes>(
     throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
   }
   if (hasChosenNode(request)) return { allowed: free, preferred: [] };
-  // Find the nodes that have this replica's host directories. Skip a node that also has those of a replica
-  // with a lower number. That happens if the replicas shared a node before the service was limited to one per
-  // node.
+  // Find the nodes that have this replica's host directories. Skip a node that also has the directories of a
+  // lower-numbered replica of the same service. That happens if the replicas shared a node before the service
+  // was limited to one replica per node.
   const homes = homesOf(request, options).filter(({ nodeId }) =>
     !siblings.some((use) => use.nodeId === nodeId && use.slot < user.slot)
   );

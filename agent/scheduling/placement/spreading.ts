@@ -91,7 +91,10 @@ export class Spreading {
     this.#options = options;
   }
 
-  /** Begins the placement of a workload. Returns undefined unless it is one of several replicas of a service or stateful set. */
+  /**
+   * Begins the placement of a replica that should be spread over the nodes, away from the other replicas of
+   * its service or stateful set. Returns undefined if the workload is not a replica, or has no such siblings.
+   */
   begin(request: VmSpawnRequest, id: string): Spread | undefined {
     const { replica } = request;
     if (replica === undefined) return undefined;

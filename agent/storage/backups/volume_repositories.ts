@@ -218,8 +218,9 @@ export class VolumeRepositories {
       return catalogs.find((each) => each.repository === repository);
     };
     for (const place of others) {
-      // Check again that copying the repository to this node would not overwrite backups that exist nowhere
-      // else. If the node has just come back, its list of backups may have been missing when it was chosen.
+      // Check again that the destination node has no backups that exist nowhere else, because copying the
+      // repository would overwrite them. If that node has just come back, its list of backups may have been
+      // missing when it was chosen.
       const own = await catalogOn(place.nodeId);
       if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
         throw new RuntimeError(

@@ -9,7 +9,7 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
-/** The volumes with mirror settings for which this node is the primary. */
+/** Supervises the volumes that have mirror settings and whose primary copy is on this node. */
 export class HeldVolumes implements AsyncDisposable {
   readonly #context: MirrorContext;
   /**

@@ -120,7 +120,10 @@ export class Repairs {
   readonly #leastLeft = new Map<string, number>();
   /** Resyncs in progress, by copy id. */
   readonly #resyncs = new Map<string, Promise<void>>();
-  /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
+  /**
+   * The failed repairs of this volume's mirrors. The key is the id of the mirror's copy, or {@linkcode
+   * PLACEMENT} if placing a new mirror has failed.
+   */
   readonly #failures = new Map<string, { reason: string; count: number; retryMs: number }>();
   readonly #pace = {
     bytesPerSecond: BYTES_PER_SECOND,

@@ -85,7 +85,10 @@ export async function readCluster(api: Api, signal?: AbortSignal): Promise<Clust
   return { members, down, volumes, missing };
 }
 
-/** Throws {@linkcode CommandError} unless the agents can be restarted one at a time. */
+/**
+ * Throws {@linkcode CommandError} if the cluster is not in a state in which its agents can be upgraded and
+ * restarted one at a time.
+ */
 function checkCluster(view: ClusterView): void {
   const tooOld = printable(tooOldNodes(view.members).join(", "));
   if (tooOld !== "") {

@@ -69,7 +69,10 @@ export class CopyJob {
    * backup job. A dirty bitmap of the same name records these blocks. Set by {@linkcode attach}.
    */
   #bypass: string | undefined;
-  /** Events of the latest job. Events that occurred between two monitor sessions are missing. */
+  /**
+   * The events that QEMU has sent about the latest copy job. Events that occurred while the agent was not
+   * connected to QEMU's monitor are missing.
+   */
   #events: JobEvent[] = [];
 
   /**

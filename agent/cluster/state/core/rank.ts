@@ -262,8 +262,8 @@ export class OwnRank {
 }
 
 /**
- * Returns the rank in a node's state. The rank is unspecified if the state is unknown, or if the node runs
- * the upstream Go implementation.
+ * Returns a node's rank, which decides who wins if two nodes run the same workload. Returns `UNSPECIFIED` if
+ * the node's state is unknown, or if the node runs the upstream Go implementation.
  */
 export function rankOf(header: NodeStateResponse | undefined): Rank {
   return header?.rank ?? Rank.UNSPECIFIED;

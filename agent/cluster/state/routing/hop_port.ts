@@ -61,7 +61,10 @@ export class HopPort implements Feature {
     this.#options = options;
   }
 
-  /** Opens the port. If that fails, logs an error; other nodes then cannot forward requests to this node's workloads. */
+  /**
+   * Opens the port on which this node's proxy accepts requests from other nodes' proxies. If that fails, logs
+   * an error; other nodes then cannot forward requests to this node's workloads.
+   */
   async open(): Promise<void> {
     const { nodeId, gossip, records, enrolled, log } = this.#options;
     for (const record of records.list(PROXY_PREFIX)) this.#read(record);

@@ -70,7 +70,7 @@ export interface Blocker {
  */
 export interface PredictedOutcome extends Partial<Blocker> {
   workload: WorkloadInfo;
-  /** Id of the node that dies. */
+  /** Id of the node whose failure this forecast assumes. */
   nodeId: string;
   outcome: typeof OUTCOMES[number];
   /** Whether the workload would restart without the files of a host path that it mounts. */

@@ -23,8 +23,9 @@ export interface Bundle {
    */
   isOnePerNode: boolean;
   /**
-   * Names and digests of the images of this set's replicas that have volumes. Sets that share such an image
-   * are probably members of one clustered database, so spreading them over the nodes takes priority.
+   * Names and digests of the images that this set of replicas runs, counting only replicas with volumes. Two
+   * sets with the same such image are probably members of one clustered database, so putting them on
+   * different nodes takes priority.
    */
   images: readonly string[];
   needs: Usage;

@@ -53,8 +53,8 @@ export class UpstreamStates {
     if (fragment instanceof Error) return void this.refused++;
     if (fragment.name === this.#selfName) return;
     const view = table.get(fragment.name);
-    // Ignore fragments from this implementation's agents, which broadcast them only for the benefit of
-    // upstream Go nodes.
+    // Ignore the fragments of a node's state if that node runs this implementation. Such a node broadcasts
+    // fragments only for nodes that run the upstream Go implementation.
     if (view?.kind === "hypercore" || this.#isOurs(fragment.name)) return;
     if (view === undefined) return void this.refused++;
     const state = this.#assembler.take(fragment, nowMs);

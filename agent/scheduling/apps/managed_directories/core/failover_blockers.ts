@@ -81,8 +81,8 @@ export function failoverWarning(
 ): string | undefined {
   const { name, template } = service;
   const needs = needsOfNode(service);
-  // Count only rejections that name something that the service needs from a node. Others, such as a lack of
-  // capacity, are temporary, and `check` reports them.
+  // Consider only those rejections by nodes that name something that the service needs from a node, such as a
+  // device. Other rejections, such as a lack of capacity, are temporary, and `hypercore check` reports them.
   const namesNeed = (refusal: string) =>
     needs.some((need) => refusal.includes(subjectOf(need).replace(/^device:/, "")));
   if (refusals.length === 0 || !(template!.homeTie || refusals.every(namesNeed))) return undefined;
