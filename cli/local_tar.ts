@@ -8,7 +8,7 @@ export interface ExtractOptions {
    * Whether files keep the owners and permissions from the archive. Otherwise they belong to the current user, whose umask applies.
    */
   keepsOwners: boolean;
-  /** Whether files keep their permissions even without `keepsOwners`. */
+  /** Whether extracted files keep the permissions from the archive even if `keepsOwners` is false. */
   keepsModes?: boolean;
   signal: AbortSignal;
 }

@@ -82,6 +82,6 @@ export function unwrap<S extends DescMessage>(
   try {
     return message.wrappedMessage && anyUnpack(message.wrappedMessage, schema);
   } catch {
-    return undefined; // The content does not match its declared type.
+    return undefined; // The wrapped message cannot be decoded as the type that it declares.
   }
 }

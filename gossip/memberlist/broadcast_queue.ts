@@ -158,8 +158,8 @@ class Tier {
   }
 
   /**
-   * Returns the index of the stack that holds the broadcasts of this `length`, or the index at which to
-   * insert such a stack.
+   * Queued broadcasts are kept in one stack per message length. Returns the index of the stack for `length`,
+   * or the index at which to insert that stack.
    */
   #at(length: number): number {
     const stacks = this.#stacks;

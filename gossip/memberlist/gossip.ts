@@ -118,8 +118,8 @@ export class Gossiper {
     const fanout = this.#fanout();
     const nodes = table.pick(fanout, (candidate) => this.#hears(candidate));
     if (nodes.length === 0) return;
-    // If many messages are queued, send the full number of packets even in a cluster with fewer nodes than
-    // that, so that some nodes get several. Otherwise the queue would drain too slowly.
+    // If many messages are queued, send `fanout` packets even if the cluster has fewer nodes than that, so
+    // that some nodes get several. Otherwise the queue would drain too slowly.
     const packets = fanout > config.gossipNodes ? fanout : nodes.length;
     for (let i = 0; i < packets; i++) {
       const node = nodes[i % nodes.length];

@@ -91,7 +91,7 @@ export interface EndTaskOptions {
   stopSignal: number;
   /** Time between the stop signal and SIGKILL, in milliseconds. Zero sends SIGKILL immediately. */
   graceMs: number;
-  /** State of the task, if the caller has just read it. */
+  /** State of the containerd task that is to be stopped, if the caller has just read that state. */
   process?: Process;
   /**
    * Called after the process has exited and before its task is deleted. Not called if the process was never started. Must not

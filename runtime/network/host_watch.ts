@@ -194,7 +194,7 @@ export class CheckSchedule {
     return nowMs >= this.#dueMs;
   }
 
-  /** Records the result of a check, and schedules the next one. */
+  /** Records the result of a check of the host's network configuration, and schedules the next check. */
   checked(nowMs: number, outcome: "intact" | "restored" | "failed"): void {
     this.#dueMs = nowMs + this.intervalMs;
     if (outcome === "intact") return;

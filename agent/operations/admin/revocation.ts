@@ -134,9 +134,9 @@ export class Revocation {
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);
-      // Sign the revoked node's records with this node's key once more, because it may have written new ones
-      // since the first pass above. Members drop records that a revoked node has signed, and the versions
-      // that those records replaced are already gone.
+      // Sign the revoked node's records with this node's key a second time, because the revoked node may have
+      // written new ones in the meantime. Members drop records that a revoked node has signed, and the
+      // versions that those records replaced are already gone.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         isTrusted: () => retirement !== undefined,

@@ -39,7 +39,10 @@ export const MAX_EXAMPLES = 4;
  * are skipped without a message.
  */
 export const MAX_COMPARED_PORTS = 128;
-/** Maximum number of checks for which a node sends probes concurrently. Further checks wait. */
+/**
+ * Maximum number of `hypercore check` runs for which a node sends network probes concurrently. Further runs
+ * wait.
+ */
 export const MAX_SENDING = 4;
 /** Address of systemd-resolved's stub resolver, and the file that lists its upstream servers. */
 const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" };

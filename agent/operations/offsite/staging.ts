@@ -84,7 +84,10 @@ export class Staging {
     return this.#newest.get(volumeId);
   }
 
-  /** Records the newest snapshots of these volumes, by volume id. */
+  /**
+   * Records on disk which restic snapshot is each volume's newest one in the staging repository for offsite
+   * backups. The keys of `snapshots` are volume ids.
+   */
   async keep(snapshots: ReadonlyMap<string, VolumeBackup>): Promise<void> {
     using _turn = await this.#writing.acquire();
     this.#newest = new Map([...this.#newest, ...snapshots]);

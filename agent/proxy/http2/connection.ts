@@ -210,8 +210,8 @@ export class Http2Connection implements Connection, Watched {
   }
 
   /**
-   * Reserves a pool slot for each open stream. This includes streams whose responses Deno's server is still
-   * buffering because the client is not reading.
+   * Reserves one slot in the proxy's connection pool for each open HTTP/2 stream. This includes streams whose
+   * responses Deno's server is still buffering because the client is not reading.
    */
   #count(): void {
     const unsent = Math.min(this.#inner?.openStreams ?? 0, this.#context.limits.maxStreams);

@@ -54,7 +54,7 @@ only=-all,+net_bind_service
 exec setpriv --reuid=${PROXY_USER} --regid=${PROXY_USER} --clear-groups --no-new-privs \\
   --bounding-set=$only --inh-caps=$only --ambient-caps=$only /hypercore "$@"`;
 
-/** The code of the proxy. */
+/** Location and hash of the scripts that the proxy process runs. */
 export interface ProxyProgram {
   /** Directory with the proxy's bundled scripts. */
   dir: string;

@@ -86,8 +86,9 @@ export class AppChanges {
         services,
         sources: create(MountSourcesSchema, { choices }),
         // A rollback also restores the earlier revision's Compose files. If the application has a project
-        // directory on a node (its home node), only an admin may restore them: a less privileged token may
-        // have stored the files, and `hypercore checkout` would write them to a host's file system.
+        // directory on a node (its home node), restore the files only if the client is an admin. A less
+        // privileged token may have stored the files, and `hypercore checkout` would write them to a host's
+        // file system.
         project: isAdmin(options.client) || !this.#options.store.folders(name).home
           ? earlier.project
           : undefined,

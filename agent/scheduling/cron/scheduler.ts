@@ -35,8 +35,8 @@ const MAX_SLEEP_MS = 10_000;
  */
 export const CLOCK_WAIT_MS = 300_000;
 /**
- * Maximum age of a missed run that is reported as an event, in milliseconds. Without this limit, a node that joins the cluster
- * would report all old runs, because it receives their records.
+ * Maximum age of a schedule's missed run that is reported as an event, in milliseconds. Without this limit, a
+ * node that joins the cluster would report all old runs, because it receives their records.
  */
 const RECENT_MS = 600_000;
 

@@ -129,7 +129,7 @@ export interface MoveOptions extends OnBehalf {
   needsHealthySet?: boolean;
 }
 
-/** Options for watching the new instance on the node `nodeId`. */
+/** Options for watching a moved workload's new instance, which runs on the node `nodeId`. */
 export interface WatchOptions {
   nodeId: string;
   minUptimeMs: number;

@@ -331,7 +331,10 @@ export class Mover {
   }
 }
 
-/** Result that a drain receives from one of its concurrent moves: the next step, or the completion of the move. */
+/**
+ * An update from one of the workload moves that a node drain runs concurrently: the move's next step, or its
+ * completion.
+ */
 interface NextStep {
   move: AsyncGenerator<MoveStep>;
   result: IteratorResult<MoveStep>;

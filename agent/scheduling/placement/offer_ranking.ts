@@ -359,7 +359,10 @@ export class OfferRanking {
       .sort((a, b) => compareStandings(a, b) || turnOf(a) - turnOf(b)).map(({ id }) => id);
   }
 
-  /** Returns the error for a failed placement. It contains the reasons of all nodes; equal reasons are combined. */
+  /**
+   * Returns the error for a workload that no node has accepted. The error lists each node's reason, and
+   * groups nodes with the same reason.
+   */
   error(): Error {
     const { request, candidates } = this.#options;
     const what = `Cannot place "${request.name || request.imageRef}"`;

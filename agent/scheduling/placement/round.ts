@@ -111,7 +111,7 @@ export class Round {
   /** Error with which a registry has rejected the pull. Only nodes that have the image are tried from then on. */
   #pullRefusal: RuntimeError | undefined;
   readonly #tried = new Set<string>();
-  /** Number of retries so far for nodes that did not respond. */
+  /** How often this placement has retried nodes that did not respond. */
   #timesAgain = 0;
   #timesCrowded = 0;
   /**

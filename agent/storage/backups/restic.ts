@@ -25,7 +25,10 @@ const EXIT_INCOMPLETE = 3;
 const LIST_TYPE = "application/vnd.x.restic.rest.v2";
 /** Codes of transient errors, after which restic may retry. */
 const TRANSIENT: readonly RuntimeError["code"][] = ["unavailable", "timeout"];
-/** Maximum duration of a series of transient errors, in milliseconds. After that, the errors count as permanent. */
+/**
+ * How long transient errors in accessing a backup repository may continue before they count as permanent, in
+ * milliseconds.
+ */
 const OUTAGE_MS = 30_000;
 const STATUS: Partial<Record<RuntimeError["code"], number>> = {
   "not-found": 404,

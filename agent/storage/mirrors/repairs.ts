@@ -196,8 +196,8 @@ export class Repairs {
   }
 
   /**
-   * Performs the repairs that are due. Resyncs continue in the background. Calls must not overlap. Never
-   * throws.
+   * Performs the repairs of a mirrored volume that are due, such as adding, removing and resyncing copies.
+   * Resyncs continue in the background. Calls must not overlap. Never throws.
    */
   async run(): Promise<void> {
     // After a move, drop the copy on the source node once the workloads run here. A volume that is not meant

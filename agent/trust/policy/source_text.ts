@@ -134,7 +134,7 @@ export function escapePointer(key: string): string {
   return key.replaceAll("~", "~0").replaceAll("/", "~1");
 }
 
-/** Maximum length of a key in messages. */
+/** Maximum length at which a key of a policy file is shown in messages. */
 const MAX_SHOWN = 100;
 
 /**

@@ -10,7 +10,10 @@ import { DockerEngine } from "./docker/engine.ts";
 import { returnToDocker } from "./from_docker/undo.ts";
 import { completeMigrationsToDocker, removeRemaining } from "./to_docker/completion.ts";
 
-/** Reverses the changes in Docker, and then restarts the services that were stopped in the cluster. */
+/**
+ * Rolls back a migration from Docker: reverses the changes in Docker, and then restarts the services that
+ * were stopped in the cluster.
+ */
 export const undoMigration: Undo = async (journal, undoing) => {
   if (!await returnToDocker(journal, undoing)) return "serving";
   for (const lifted of journal.changes.liftedBarriers) {

@@ -43,7 +43,10 @@ export class Commands {
   }
 }
 
-/** Returns the commands that turn the `present` objects into the `wanted` ones. Both map an object's key to its other arguments. */
+/**
+ * Returns the commands that turn the `present` routes, neighbour entries or forwarding database entries into
+ * the `wanted` ones. Both maps go from an entry's key to the remaining arguments of its command.
+ */
 export function changesOf(
   object: "route" | "neighbour" | "fdb",
   { present, wanted }: Record<"present" | "wanted", ReadonlyMap<string, string>>,

@@ -1,4 +1,7 @@
-/** Checks what the cluster already has of an application that is about to be migrated. */
+/**
+ * Checks which parts of an application already exist in the cluster, before the application is migrated from
+ * Docker.
+ */
 
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
