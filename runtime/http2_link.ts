@@ -17,7 +17,10 @@ export interface Http2LinkOptions {
    * longer before they fail, and continue if the peer answers the ping in that time.
    */
   grace?: { paths: ReadonlySet<string>; ms: number };
-  /** Idle timeout, after which a connection without calls is closed; none by default. */
+  /**
+   * Time in milliseconds after which an HTTP/2 connection without calls is closed. By default, idle
+   * connections stay open.
+   */
   idleMs?: number;
   settings?: http2.Settings;
 }

@@ -40,7 +40,10 @@ export class CallLimits {
     this.#nowMs = nowMs;
   }
 
-  /** Counts a call against the token's limits. Returns an error message if the call exceeds a limit. */
+  /**
+   * Counts an API call against the rate limits of the client's token. Returns an error message if the call
+   * exceeds a limit.
+   */
   admit({ name }: Principal, { isRecorded }: { isRecorded: boolean }): string | undefined {
     if (name === LOCAL.name || name === ANYONE.name) return undefined;
     const refusal = (reason: string) =>

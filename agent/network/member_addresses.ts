@@ -157,7 +157,7 @@ function sharedAddresses(addresses: readonly string[]): string[] {
     .sort().sort((a, b) => rank(a) - rank(b));
 }
 
-/** Returns the valid addresses in a record. */
+/** Returns the valid IP addresses in a member's address record, which lists them separated by spaces. */
 function addressesIn(record: StoredRecord | undefined): string[] {
   const words = new TextDecoder().decode(record?.value).split(" ", MAX_MEMBER_ADDRESSES);
   return words.filter((word) => networkOf(word) !== undefined);

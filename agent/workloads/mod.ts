@@ -176,7 +176,10 @@ export function parseContext(config: AgentConfig) {
   return { nodeName: config.nodeName, reservedPorts: new Set(tcpPortNumbers(agentPorts(config))) };
 }
 
-/** Returns the function that counts the manager's events. */
+/**
+ * Registers the Prometheus metrics for workloads, and returns a function that updates them for each event of
+ * the workload manager.
+ */
 function observer(registry: Registry): (observation: Observation) => void {
   const registers = [registry];
   const spawn = new Histogram({

@@ -165,8 +165,8 @@ function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
 }
 
 /**
- * Replaces a file's content, even on a full disk. Does not sync the file. It describes running containers, so
- * it is not needed after a power failure.
+ * Replaces a file's content, even on a full disk. The file is not synced, because it describes running
+ * containers and is useless after a power failure.
  */
 async function replace(path: string, text: string): Promise<void> {
   try {

@@ -57,8 +57,9 @@ export class DockerSockets implements AsyncDisposable {
   }
 
   /**
-   * Creates a new socket before a container's task is created. `firstHostId` is the host gid of the
-   * container's root, who is the only user of the host that can reach the socket.
+   * Creates the Docker API socket for a container. Call this before the container's task is created.
+   * `firstHostId` is the host gid of the container's root, who is the only user of the host that can reach
+   * the socket.
    */
   async open(id: string, firstHostId = 0): Promise<void> {
     await this.release(id);

@@ -187,7 +187,7 @@ class MutableDownload implements Download {
 export class Downloads {
   readonly #blobs = new Map<string, MutableDownload>();
 
-  /** Registers the blobs of a pull as planned downloads. Disposal of the result ends the registration. */
+  /** Records that an image pull is going to download these blobs. Disposing of the result withdraws them. */
   plan(blobs: Iterable<Pick<Descriptor, "digest" | "size">>): Disposable {
     const planned = new Map(Array.from(blobs, ({ digest, size }) => [digest, size]));
     for (const [digest, size] of planned) {

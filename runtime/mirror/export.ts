@@ -53,7 +53,7 @@ export class MirrorExport implements Mirror {
   /** Whether the NBD export's daemon is being replaced, so that its exit is not a failure. */
   #isOpening = false;
 
-  /** `isHeld` reports whether this node has the copy mounted, or is about to. */
+  /** `isHeld` reports whether this node has mounted its copy of the volume, or is about to. */
   constructor(context: CopyContext, { image, isHeld }: { image: Image; isHeld: () => boolean }) {
     this.#context = context;
     this.#image = image;

@@ -102,7 +102,7 @@ export class NetworkRecords {
     return new Map((await this.#all()).map(({ id, cniId }) => [cniId ?? id, id]));
   }
 
-  /** Returns the entries of the nft table for all containers that have an address. */
+  /** Returns the data that the nftables isolation rules need about each container that has an address. */
   async links(): Promise<IsolatedContainer[]> {
     return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
   }

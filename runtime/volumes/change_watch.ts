@@ -21,8 +21,8 @@ const [ENOENT, EAGAIN, ESTALE] = [2, 11, 116];
  */
 const WATCHABLE = ["ext4", "xfs"];
 /**
- * Maximum number of changed names and files that a watch records. The count includes changes anywhere on the
- * file system.
+ * Maximum number of changed names and files that a fanotify watch on a directory records. Changes elsewhere
+ * on the same file system count too.
  */
 export const MAX_WATCHED_CHANGES = 200_000;
 /** Interval at which fanotify events are read, in milliseconds. */

@@ -19,7 +19,7 @@ export const MAX_SYNCED_CHANGES = 10_000;
  * in milliseconds.
  */
 const [MARGIN_MS, CLOCK_STEP_MS] = [100, 50];
-/** Exit code of the script if it cannot sync all changes one by one. */
+/** Exit code of the sync script if it cannot sync each changed file individually. */
 const UNSUITABLE = 100;
 /** Numbers of the system calls statfs, sync_file_range and fsync. */
 const SYSTEM_CALLS = Deno.build.arch === "aarch64" ? [43, 84, 82] : [137, 277, 74];

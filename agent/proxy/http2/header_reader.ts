@@ -8,7 +8,7 @@ const PRIORITY_BYTES = 5;
 /** The decoded head or trailers of a message. */
 export interface HeaderBlock {
   stream: number;
-  /** Whether the message ends with this block (END_STREAM). */
+  /** Whether the HTTP/2 message ends with this header block (the END_STREAM flag). */
   isEnd: boolean;
   /** The header fields. Undefined if they exceed the limit on number or size. */
   fields: HeaderField[] | undefined;

@@ -474,7 +474,10 @@ export class RequestBody {
     return first?.length === bytes && second === undefined ? first : undefined;
   }
 
-  /** Returns the results of at least the next `count` reads; undefined if they take longer than `waitMs`. */
+  /**
+   * Reads ahead in the request body, and returns at least the next `count` chunks without consuming them.
+   * Returns undefined if they take longer than `waitMs`.
+   */
   async #peek(count: number, waitMs: number): Promise<(Uint8Array | undefined)[] | undefined> {
     const ahead = this.#ahead;
     while (ahead.length < count) ahead.push(ahead.at(-1)?.then(() => this.#next()) ?? this.#next());

@@ -1,7 +1,7 @@
 import { latin1 } from "../http1/bytes.ts";
 import type { RequestHead } from "../http1/head.ts";
 
-/** Size at which a batch of lines is sent to the main thread immediately, characters. */
+/** Number of characters at which a batch of access log lines is sent to the main thread immediately. */
 const BATCH_CHARS = 65_536;
 /** Maximum delay before an incomplete batch is sent, milliseconds. */
 const BATCH_MS = 1_000;

@@ -179,8 +179,9 @@ export class StrandedWorkloads implements AsyncDisposable {
         await placer.putBack(unbound, { ...start, to: holder });
         break;
       case "take-back":
-        // Restart the time for which the workload counts as stranded. If this node then fails to take the
-        // volumes back, the node that has them gets another chance to start the workload.
+        // Reset the timer that measures how long the workload has been separated from its volumes. If this
+        // node then fails to take the volumes back, the node that has them gets another chance to start the
+        // workload.
         known.sinceMs = performance.now();
         await takeovers.takeBack(volumes);
         break;

@@ -148,7 +148,8 @@ export class VolumeReceiver implements IncomingVolumes {
       throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others that move with it`);
     }
     const check = () => manager.dryRun(withoutVolumes(request));
-    // The checks and the image pull come first, so that their failure does not interrupt the workload.
+    // Run all checks and pull the image before moving any volume, so that a failure in these steps does not
+    // interrupt the workload.
     if (volumes.length > 0) await requireRsync();
     if (request.backup !== undefined) await restic.require();
     await check();

@@ -163,7 +163,10 @@ export class Round {
     return this.#judged.request;
   }
 
-  /** Logs the permissive policies that the selected node violates. */
+  /**
+   * Call this when a node was chosen for the workload. Logs the policies that the node violates, but that
+   * only warn rather than forbid.
+   */
   chosen(nodeId: string): void {
     this.#judged.chosen?.(nodeId);
   }

@@ -221,8 +221,8 @@ export class ImageGarbage {
       if (kept.has(name) || kept.has(digest)) return true;
       if (isBuilt(name)) return history.has(digest) || unreadable.has(ownerOfImage(parseReference(name))!);
       if (!history.has(name) && !history.has(digest)) return false;
-      // Keep an image that was loaded from an archive, even if this node got it from another member. It is in
-      // no registry, and that member may be gone.
+      // Keep an image that was loaded from an archive, even if this node got it from another member. No
+      // registry has such an image, and that member may be gone.
       return !isPulled || repositories.some((repository) => isInRepository(name, repository));
     };
   }

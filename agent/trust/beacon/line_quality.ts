@@ -49,7 +49,7 @@ export class LineQuality {
   /** Measurements by node name, least recently probed first. */
   readonly #lines = new Map<string, Line>();
 
-  /** Number of measured peers. */
+  /** Number of other nodes for which round-trip times and packet loss have been measured. */
   get size(): number {
     return this.#lines.size;
   }

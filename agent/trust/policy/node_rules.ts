@@ -273,7 +273,10 @@ export function tally(selector: Selector, request: PlacementRequest, nodes: read
   return { domainOf, count: (domain) => counts.get(domain) ?? 0 };
 }
 
-/** Compiles a selector to a predicate. */
+/**
+ * Compiles a policy's workload selector (by name, image or labels) to a function that tests whether a
+ * workload matches.
+ */
 function compileSelector(
   selector: Selector,
   request: PlacementRequest,

@@ -218,9 +218,8 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
     if (names.length === 0 ? !mayOverlap : await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
-  // Take ownership of the volumes if the former node confirms that it has handed the workload over. That node
-  // no longer confirms this once it has removed the workload, so the next line also checks whether this node
-  // already owns them.
+  // Take ownership of the volumes if the workload's previous node confirms that it has handed the workload
+  // over.
   const isAccepted = isReleased && (await handover.accept(names, takenFrom)).length === names.length;
   const isHeld = isAccepted || await handover.areOwn(names);
   workload.isUndecided = false;

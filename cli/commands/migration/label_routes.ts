@@ -17,7 +17,10 @@ export interface LabeledContainer {
   hasWebPort: boolean;
 }
 
-/** The routes of one project that its reverse proxy will no longer serve. */
+/**
+ * The HTTP or TCP routes to one Docker project that a reverse proxy will no longer serve, because the
+ * migration separates the two.
+ */
 export interface LostRoutes {
   site: string;
   proxy: string;

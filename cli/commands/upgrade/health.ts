@@ -60,8 +60,8 @@ export function nodeBlockers(
     if (conditions.length > 0) add(name, `reports a problem with its ${printable(conditions.join(" and "))}`);
   }
   for (const [name, reason] of Object.entries(missing)) add(name, `does not respond: ${printable(reason)}`);
-  // If all other nodes look faulty, the called node may be the one that is cut off, so name it as a possible
-  // cause too.
+  // If all other nodes look faulty, the node that the CLI is connected to may itself be cut off. In that
+  // case, list it as a possible cause too.
   const self = members.find(({ isSelf }) => isSelf)?.name ?? "";
   const isAlone = live.every(({ name }) => name === self || found.has(name));
   return Array.from(found, ([name, text]) => ({

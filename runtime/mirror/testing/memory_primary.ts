@@ -353,7 +353,8 @@ export class MemoryPrimary implements Primary {
 
   async unmount(): Promise<boolean> {
     if (this.#mount === undefined) return false;
-    // If a mirror is stalled, fail at once. A real unmount would first wait for a few seconds.
+    // If a simulated mirror is stalled, fail at once. The production code that this test double imitates
+    // would first wait for a few seconds.
     if (this.#stalled(this.#mount.links).length > 0) throw refusal("its flush makes no progress", "timeout");
     await this.flush();
     await this.#advanceStamp();

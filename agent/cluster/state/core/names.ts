@@ -67,7 +67,10 @@ export class NameWatch {
     return due;
   }
 
-  /** Returns the time at which {@linkcode due} must be called next. */
+  /**
+   * Returns the time at which {@linkcode due} must next be called, to check whether a workload must give up a
+   * duplicate name.
+   */
   nextMs(): number {
     return this.#deadline.atMs;
   }

@@ -67,8 +67,8 @@ export interface LanView {
  */
 interface Watch {
   /**
-   * Node id and election term of the floating address's owner, whose responses the probes check. Empty if no
-   * node owns the address.
+   * Identifies the floating address's current owner, which these probes are checking: its node id and
+   * election term. Empty if no node owns the address.
    */
   subject: string;
   sinceMs: number;

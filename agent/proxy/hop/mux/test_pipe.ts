@@ -1,7 +1,10 @@
 import { setImmediate } from "node:timers";
 import type { Conn } from "../../io/conn.ts";
 
-/** Default capacity of each direction, bytes. Writes block when this amount of data is in flight. */
+/**
+ * Default capacity of each direction of an in-memory connection, in bytes. Writes block when this amount of
+ * data is in flight.
+ */
 const CAPACITY_BYTES = 64 * 1024;
 
 export interface PipeOptions {

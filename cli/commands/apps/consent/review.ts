@@ -184,8 +184,9 @@ async function mayHaveForgedName(
 ): Promise<boolean> {
   if (project.ownByDirectory.length === 0) return false;
   if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
-  // If the user has approved anything for this project directory before, the user knows the directory and its
-  // name, and need not be asked. Ignore entries for symbolic links, because they are stored without a prompt.
+  // Do not ask for consent to the application name that comes from the directory's name if the user has
+  // approved anything for this directory before. Stored symbolic links do not count as an approval, because
+  // they are stored without a prompt.
   if (stored.mounts.length > 0 || stored.allowed.some((key) => !/^(\[")?link /.test(key))) return false;
   const path = dirname(project.folder);
   const parent = { path, realPath: path, links: [] };

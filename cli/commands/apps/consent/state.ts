@@ -47,7 +47,7 @@ export function statePath(
 export function stateDirectory(io: Io): string | undefined {
   const home = io.env("HOME");
   const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
-  // Reject a relative path, which could point into the project.
+  // Ignore a relative XDG_STATE_HOME or HOME, because it could point into the project's directory.
   return state?.startsWith("/") ? `${state}/hypercore` : undefined;
 }
 

@@ -156,8 +156,8 @@ export class AbsentNodes {
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
     for (const [id, { state }] of before?.instances ?? []) {
-      // Remove the workload from the unreachable node's instances, with two exceptions: its spawn request is
-      // still in the cluster records, or the node itself has since published a state for it.
+      // Forget that the unreachable node has an instance of this workload. Keep the instance if its spawn
+      // request is still in the cluster's records, or if that node has since published a newer state for it.
       if (stored?.instances.has(id) || instances.instanceOf(id, nodeId)?.state !== state) continue;
       instances.set(id, nodeId, undefined);
       touched.add(id);

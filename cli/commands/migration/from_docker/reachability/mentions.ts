@@ -23,7 +23,10 @@ const SEPARATE_PORT = /port\W{1,6}(\d{1,5})\b/gi;
 
 /** A piece of a service's configuration: a variable, its command or a file's content. */
 export interface Setting {
-  /** Where the user finds the text, such as "the variable DB_HOST of web", or a path. */
+  /**
+   * Where this piece of a service's configuration is found, for messages: a file's path, or a phrase such as
+   * "the variable DB_HOST of web".
+   */
   place: string;
   text: string;
 }
