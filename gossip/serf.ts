@@ -505,7 +505,7 @@ const PROBE_BYTES = 256;
 export interface PayloadLimits {
   /** Maximum size of an encoded user event. */
   readonly userEvent: number;
-  /** Maximum size of an encoded query. */
+  /** Maximum size of an encoded Serf query, in bytes. */
   readonly query: number;
   /** Maximum size of an encoded response. */
   readonly response: number;

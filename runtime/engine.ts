@@ -188,7 +188,10 @@ export interface ContainerEngine extends AsyncDisposable {
   health(): Promise<EngineHealth>;
 }
 
-/** Result of {@linkcode ContainerEngine.health}. */
+/**
+ * Version and properties of the containerd that runs the containers, as returned by {@linkcode
+ * ContainerEngine.health}.
+ */
 export interface EngineHealth {
   version: string;
   socket: string;

@@ -57,7 +57,7 @@ export function isAdmin(client: Principal | undefined): boolean {
   return client === undefined || hasRole(client, "admin");
 }
 
-/** Client of a call. */
+/** The client that has made an API call. */
 export interface ApiClient {
   principal: Principal;
   /** IP address of the client. */

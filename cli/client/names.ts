@@ -85,7 +85,10 @@ export class WorkloadNames {
     return this.#names.get(id) || id;
   }
 
-  /** Refreshes the cache. Returns the names of all workloads by id. The name is empty if the workload has none. */
+  /**
+   * Fetches the names of all workloads from the agent, caches them, and returns them by workload id. The name
+   * is empty if the workload has none.
+   */
   async read(): Promise<ReadonlyMap<string, string>> {
     const { states } = await this.#api.client(ClusterService).list({});
     return this.#names = new Map(workloadsJson(states).map(({ id, name }) => [id, name]));

@@ -12,7 +12,7 @@ const TAG_BYTES = 16;
 const BLOCK_BYTES = 16;
 /** Number of bytes that encryption version 1 adds to each message. */
 export const ENCRYPTION_OVERHEAD = 1 + NONCE_BYTES + TAG_BYTES;
-/** Maximum number of keys in a ring. */
+/** Maximum number of gossip encryption keys in a key ring. */
 export const MAX_KEYS = 32;
 
 interface Entry {

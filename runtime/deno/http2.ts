@@ -3,7 +3,7 @@ import { Duplex } from "node:stream";
 
 /** Deno's native handle of an HTTP/2 session; `node:http2` keeps it in a private property. */
 interface NativeSession {
-  /** Processes received data. Calls event listeners synchronously. */
+  /** Passes bytes from the socket to the HTTP/2 session, which calls its event listeners synchronously. */
   receive(data: Uint8Array): void;
   /** Writes all pending frames to the socket, by means of {@linkcode getOutgoingChunk}. */
   sendPending(): void;

@@ -3,7 +3,10 @@ import type { Socket } from "node:net";
 import { Duplex } from "node:stream";
 import { sleep } from "../lib/async.ts";
 
-/** Maximum number of bytes that are passed to the server at once. It limits the work between two pauses. */
+/**
+ * Maximum number of a client's bytes that are passed to the server at once. This limits how much work the
+ * server does before the client's rate limit can pause it.
+ */
 const SLICE_BYTES = 512;
 /**
  * Clients are rate-limited by the processing time that they are assumed to cause. This is the time charged

@@ -179,7 +179,10 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
     return this.#bytes;
   }
 
-  /** Queues a chunk, and resolves once the queue can take more. Chunks pushed after `close` are dropped. */
+  /**
+   * Queues a chunk of a process's output, and resolves once the queue can take more. Chunks pushed after
+   * `close` are dropped.
+   */
   async push(chunk: OutputChunk): Promise<void> {
     if (this.#closed) return;
     this.#chunks.push(chunk);

@@ -146,7 +146,8 @@ export class Http2Connection implements Connection, Watched {
   }
 
   /**
-   * Aborts all streams and removes the deadline, but leaves the client's connection open. Returns false if this was already done.
+   * Aborts all HTTP/2 streams and cancels the connection's timeout, but leaves the client's connection open.
+   * Returns false if this was already done.
    */
   #leave(): boolean {
     if (this.#closing.signal.aborted) return false;

@@ -37,7 +37,7 @@ export interface RuleMatch<Target> {
 
 /** The rules of one host name. */
 export class HostRules<Target> {
-  /** The rules, in order of precedence. */
+  /** The host name's routing rules, in order of precedence. */
   readonly #rules: BoundRule<Target>[] = [];
   #hasProtections = false;
 

@@ -73,7 +73,8 @@ export class CertificateFiles implements Disposable {
   }
 
   async #poll(): Promise<void> {
-    // Reads must not overlap, because a slow read could finish after a newer read.
+    // Skip this poll if the certificate files are still being read. Otherwise a slow read could finish after
+    // a newer one.
     if (this.#isReading) return;
     this.#isReading = true;
     try {

@@ -62,7 +62,10 @@ export class Sites {
     this.#options = options;
   }
 
-  /** Returns a copy with new certificates. Options, HSTS and ACME challenges stay the same. */
+  /**
+   * Returns a copy of this object that uses the given TLS certificates. Options, HSTS and ACME challenges
+   * stay the same.
+   */
   with(certificates: Pick<TlsCertificates, "files" | "domains">): Sites {
     const sites = new Sites(certificates, this.#options);
     sites.challenges = this.challenges;

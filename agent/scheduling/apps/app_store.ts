@@ -74,7 +74,7 @@ export interface StoredRevision {
  * it.
  */
 export interface RecordChange extends Author {
-  /** The desired revision, if it is new. */
+  /** The revision that the change makes the desired one. Set only if that revision is new. */
   revision?: AppRevision;
   contents?: readonly Content[];
   /** If set, replaces the stored state of the latest rollout. */

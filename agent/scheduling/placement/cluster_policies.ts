@@ -49,7 +49,10 @@ export interface JudgedRequest {
    * evaluation failed and `on_failure` is `permissive`.
    */
   policy?: PlacementPolicy;
-  /** Logs the permissive policies that the selected node violates. */
+  /**
+   * Called with the node that was selected for the workload. Logs the policies in permissive mode that this
+   * node violates.
+   */
   chosen?(nodeId: string): void;
 }
 

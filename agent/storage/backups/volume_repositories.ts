@@ -244,8 +244,8 @@ export class VolumeRepositories {
    */
   async prune(open: OpenRepository, signal: AbortSignal): Promise<void> {
     const { repository, places: [{ nodeId }] } = open;
-    // Fetch the repository's list of backups (its catalog) again, because `open.catalog` is empty if the
-    // repository's node had not sent it.
+    // Fetch the repository's list of backups (its catalog) again, because `open.catalog` is empty if the node
+    // that stores the repository had not sent it.
     const catalog = await this.#options.repositoryNodes.change(nodeId, { repository }, { signal });
     await this.#prune(open, catalog, signal);
   }

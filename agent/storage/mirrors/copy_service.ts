@@ -136,8 +136,8 @@ export function copyService(
       // Expand the range into a list of blocks. If `count` is too large, the list stays empty, and the mirror
       // rejects the request.
       if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
-      // Compute the checksums outside the lock, so that a takeover and the primary's other calls need not
-      // wait.
+      // Hold the copy's lock only to look up the mirror. The checksums are computed outside the lock, so that
+      // a takeover and the primary's other calls need not wait for them.
       const mirror = await withMirror(copy, call, (mirror) => Promise.resolve(mirror));
       const checksums = await mirror.checksums(blocks, call.signal);
       return { checksums: checksums as Uint8Array<ArrayBuffer> };

@@ -183,7 +183,7 @@ export class ProofLog {
       await file.syncData();
       if (this.#size === 0) await syncDirectory(dirname(this.path));
     } catch (error) {
-      await file.truncate(this.#size).catch(() => {}); // If this fails, the partial line is removed the next time that the log is opened.
+      await file.truncate(this.#size).catch(() => {}); // Remove the partly written line. If that fails too, the line is removed the next time that the log is opened.
       throw error;
     }
     this.#size += line.length;

@@ -87,8 +87,8 @@ async function readPast(reading: Reading): Promise<ClusterEvent[]> {
   const request = { names: [...given], sinceMs: BigInt(since), untilMs: BigInt(until), limit: PAST_EVENTS };
   const { events, truncated } = await api.client(HistoryService).listEvents(request)
     .catch(api.failure("Cannot read past events"));
-  // Check that the given names exist only if they have no events. A name with events is valid even if its
-  // workload is gone.
+  // If no events were found, check that the names on the command line exist. A name that has events needs no
+  // check: it is valid even if its workload is gone.
   if (events.length === 0) await requireKnown(reading, "find");
   if (truncated) {
     await io.err(

@@ -13,7 +13,7 @@ import { deleteUnusedLoops, type LoopMode, mountOnLoop } from "../path/loop_devi
 
 /** The mounted file system of a snapshot. The kernel replays the journal, as after a power cut. */
 export class SnapshotMount {
-  /** The mount point. */
+  /** Directory at which the snapshot's file system is mounted. */
   readonly root: string;
   readonly #context: CopyContext;
   /** The sysfs file in which ext4 counts its errors, and the file's content right after the mount. */

@@ -73,7 +73,7 @@ export interface Site {
   ports: readonly (Ports & { need: keyof typeof PORT_NEEDS })[];
 }
 
-/** One end of a connection. */
+/** The client or the server of a connection that is checked against the firewall rules. */
 interface End {
   /**
    * The network interfaces of this machine through which this end of the connection may be reached. Absent if
@@ -87,8 +87,8 @@ interface End {
   replyVia?: readonly string[];
   address?: string;
   /**
-   * If this end of the connection stands for many machines, such as all other nodes, some of these machines
-   * with their actual addresses.
+   * Sample machines with their actual addresses. Set if this end of the connection stands for many machines,
+   * such as all other nodes.
    */
   examples?: readonly End[];
 }

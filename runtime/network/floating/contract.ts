@@ -17,7 +17,7 @@ export interface FloatingAddress extends Disposable {
    * seconds. Throws `failed`.
    */
   assign(lifetimeS: number): Promise<void>;
-  /** Removes the address if the machine has it. Throws `failed`. */
+  /** Removes the floating address from this machine, if it is assigned here. Throws `failed`. */
   remove(): Promise<void>;
   /** Announces to the LAN that this machine has the floating address. The packet may be lost. */
   announce(): void;

@@ -14,7 +14,10 @@ const ANSWER_MS = 5_000;
  * still answer them.
  */
 const ATTEMPT_MS = 1_000;
-/** Polling interval during the first attempt and during later attempts, in milliseconds. */
+/**
+ * How often to poll for the results of port probes, in milliseconds: during the first attempt, and during
+ * later attempts.
+ */
 const FIRST_POLL_MS = 5, POLL_MS = 20;
 
 const AF_INET = 2, AF_INET6 = 10, SOCK_STREAM = 1, SOCK_DGRAM = 2;

@@ -10,7 +10,7 @@ import type { Tunnel } from "./contract.ts";
  * polls, so that a stall of this process does not cause a timeout.
  */
 const ROUNDS = 5, POLLS_PER_ROUND = 3, POLL_MS = 100;
-/** Maximum number of packets that one poll reads. */
+/** Maximum number of packets that are read from the ICMP socket in one poll. */
 const MAX_READS = 256;
 
 const AF_INET = 2, SOCK_RAW = 3, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o2000000, IPPROTO_ICMP = 1;

@@ -139,7 +139,10 @@ export class RecordTable {
     return this.#rangeTombstones.values().some((each) => each.covers(revision));
   }
 
-  /** Yields a snapshot of this table as entries, for the compaction of the record file. */
+  /**
+   * Yields the complete content of this table of cluster records, as the entries with which its file is
+   * rewritten during a compaction.
+   */
   *entries(): Generator<TableEntry> {
     yield { kind: "progress", hasSynced: this.#hasSynced, counter: this.#counter };
     for (const lost of this.#history) yield { kind: "lost", lost };

@@ -101,7 +101,7 @@ export interface NodeView {
 /** Source of a state update: a gossip event, the node that owns the state, or a relay by another node. */
 export type Via = "event" | "owner" | "relay";
 
-/** Result of applying a state update. */
+/** Result of applying an update to another node's published state. */
 export type Outcome =
   /** The update was applied. `ids` are the workloads that may have changed. */
   | { kind: "applied"; ids: ReadonlySet<string>; tombstones: readonly Tombstone[] }

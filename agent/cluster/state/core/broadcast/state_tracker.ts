@@ -91,7 +91,9 @@ export class StateTracker {
     return this.#hasJoined && this.#context.knowsLiveNodes;
   }
 
-  /** Whether the first fetch of all states has finished, successfully or not. */
+  /**
+   * Whether this node's initial fetch of all other nodes' published states has finished, successfully or not.
+   */
   get hasFetchedAll(): boolean {
     return this.#hasJoined;
   }
