@@ -51,7 +51,7 @@ export interface Reachability {
 
 /** Number of queued messages by kind. */
 export interface QueueDepth {
-  /** Membership messages: alive, suspect, dead. */
+  /** Number of queued membership messages (alive, suspect and dead). */
   membership: number;
   /** Serf's announcements that a member is joining or leaving ("intents"). */
   intents: number;

@@ -65,7 +65,7 @@ export class RouteSync implements AsyncDisposable {
     return this.#updates.run();
   }
 
-  /** Cancels retries and waits for an update in progress. */
+  /** Cancels pending retries, and waits for any update of the proxy's routes that is in progress. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isDisposed = true;
     this.#cancelRetry?.();

@@ -14,7 +14,10 @@ const [TERMINAL_MS, PIPE_MS] = [1_000, 10_000];
 /** Maximum number of operations in a progress report. An extra line counts the rest. */
 const MAX_SHOWN = 10;
 
-/** The kinds of volume operations whose progress is shown during a move, a backup and a restore. */
+/**
+ * The kinds of volume operations whose progress is shown during a move. The next two constants list those for
+ * a backup and for a restore.
+ */
 export const MOVING: readonly OperationKind[] = ["move", "catch-up", "backup-copy"];
 export const BACKING_UP: readonly OperationKind[] = ["backup", "backup-copy"];
 export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "catch-up"];

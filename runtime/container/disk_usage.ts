@@ -87,8 +87,8 @@ export class NodeDisks {
   readonly #context: Pick<EngineContext, "client" | "snapshotter">;
   readonly #dataDir: string;
   /**
-   * Those directories for writable layers and volumes that are on another file system than the agent's data
-   * directory. Undefined until they have been looked up.
+   * Names and paths of the directories for writable layers and volumes that are not on the same file system
+   * as the agent's data directory. Undefined until they have been looked up.
    */
   #apart?: [name: string, path: string][];
 

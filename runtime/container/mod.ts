@@ -102,8 +102,8 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #leftovers: Leftovers;
   readonly #pauseCleanup: PauseCleanupProcesses;
   /**
-   * Ids of containers whose rollback is incomplete because containerd was unreachable. A garbage collection is requested at the
-   * end of the operation.
+   * Ids of containers for which a failed operation could not be rolled back completely, because containerd
+   * was unreachable. A garbage collection is requested at the end of the operation.
    */
   readonly #left = new Set<string>();
 

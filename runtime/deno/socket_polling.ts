@@ -7,12 +7,15 @@ import { cString, libc } from "./c_library.ts";
 export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
 
 /**
- * Makes the main thread's event loop poll its sockets in every turn. If the variable for this is not set, replaces the process with the
- * same command (execv(3)), so it must be called before the program has any effect. Throws if that fails; Deno's default then remains.
+ * Makes the main thread's event loop poll its sockets in every turn. This needs an environment variable that
+ * Deno reads at startup. If that variable is not set, sets it and replaces the process with the same command
+ * (execv(3)), so call this before the program has any effect. Throws if the replacement fails; Deno's default
+ * then remains.
  *
- * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and file operations continue in
- * between. An overloaded agent then reads no gossip for seconds while its probes time out, and live nodes are declared failed. This
- * file can be removed when Deno polls in every turn by default, or has an option for it in `deno compile`.
+ * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and
+ * file operations continue in between. An overloaded agent then reads no gossip for seconds while its probes
+ * time out, and live nodes are declared failed. This file can be removed when Deno polls in every turn by
+ * default, or has an option for it in `deno compile`.
  */
 export function pollSocketsEveryTurn(): void {
   try {

@@ -18,7 +18,10 @@ const INPUT_COST_MS = 2;
  * write to the client costs one further millisecond.
  */
 const OUTPUT_BYTES_PER_MS = 4096;
-/** Additional charge for each piece of a write, in milliseconds. A log line in an HTTP chunk has four pieces. */
+/**
+ * Time that each piece of a write costs against a client's rate limit, in milliseconds. A log line in an HTTP
+ * chunk is written in four pieces.
+ */
 const PIECE_COST_MS = 0.025;
 /** Time that an idle client can save up, in milliseconds. Ordinary use therefore causes no pause. */
 const BURST_MS = 1_000;

@@ -12,7 +12,7 @@ export const MAX_MANIFEST_BYTES = 4 << 20;
 export const MAX_CONFIG_BYTES = 8 << 20;
 /** Maximum number of layers of an image, as in Docker. Beyond the limit, the pull fails. */
 export const MAX_LAYERS = 127;
-/** Maximum number of entries of an index. With more, the pull fails. */
+/** Maximum number of entries in an image index. With more, the pull fails. */
 const MAX_INDEX_ENTRIES = 1_000;
 const NANOSECONDS_PER_MS = 1_000_000;
 

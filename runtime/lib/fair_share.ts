@@ -7,8 +7,8 @@ import { Buffer } from "node:buffer";
 export interface AttributedLine {
   party: string;
   /**
-   * A category of this log line. When the log is trimmed, the space of each party, such as a user, is divided
-   * fairly among that party's categories.
+   * Category of this log line. When the log is trimmed, each party that causes lines, such as a user, gets a
+   * fair share of the space. That share is divided fairly among the party's categories.
    */
   group: string;
   text: string;

@@ -24,7 +24,7 @@ export interface CopyContext {
   checkedDaemons: { results: Map<string, Blocker | undefined>; turn: Semaphore };
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
-  /** Top-level cgroup for the daemons. By default they stay in the agent's cgroup. */
+  /** Top-level cgroup for the QEMU storage daemons. By default they stay in the agent's cgroup. */
   cgroup?: string;
   /**
    * Fraction of the disk that the node keeps free. If absent, nothing is reserved. Mirrors may use part of

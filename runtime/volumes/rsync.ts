@@ -331,7 +331,9 @@ export class ChangedFiles {
     return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
   }
 
-  /** Whether the sender's latest list of changes included all directories. */
+  /**
+   * Whether the latest list of changed files, from the node that sends the volume, included all directories.
+   */
   get isComplete(): boolean {
     return this.#hasAllDirectories;
   }

@@ -132,7 +132,7 @@ export class AuditLog implements Audit, AsyncDisposable {
     return [...kept, ...notes];
   }
 
-  /** Writes the queued entries to the file. */
+  /** Appends the queued entries to the audit log file, and syncs it to disk. */
   async #write(): Promise<void> {
     while (this.#queue.length > 0) {
       const lines = this.#queue;

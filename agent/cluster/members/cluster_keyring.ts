@@ -70,7 +70,7 @@ export class ClusterKeyring {
     return idOf({ version, secrets: [...all] });
   }
 
-  /** Reports whether the current keys supersede `keys`. */
+  /** Reports whether the cluster keys that this node has are newer than `keys`. */
   supersedes(keys: Pick<ClusterKeys, "version" | "secrets">): boolean {
     return isLater(this.id, idOf(keys));
   }

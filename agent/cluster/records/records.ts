@@ -135,7 +135,7 @@ export class RecordStore implements Records, AsyncDisposable {
   readonly #unreadable = new WeakSet<StoredRecord>();
   #isWriting = false;
   #writing: Promise<void> | undefined;
-  /** Size of the file after its last compaction, in bytes. */
+  /** Size of the record file after its last compaction, in bytes. */
   #rewritten = 0;
   /** Total size of the entries appended since the last compaction, in bytes. */
   #appended = 0;

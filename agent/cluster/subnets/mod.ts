@@ -50,7 +50,7 @@ export interface SubnetsOptions {
   log: Log;
 }
 
-/** What {@linkcode Subnets.follow} needs of the cluster. */
+/** Access to the cluster's gossip membership and event stream, which {@linkcode Subnets.follow} needs. */
 export interface SubnetCluster {
   membership: SubnetGossip;
   events: { emit(node: string, event: { case: "note"; value: string }): void };

@@ -364,8 +364,8 @@ export interface ClusterBackupOptions {
    */
   late: LateWork;
   /**
-   * Names of the volumes that the previous backup left out, because they or other volumes of their
-   * application missed the deadline.
+   * Names of the volumes that the previous offsite backup left out, because they or other volumes of their
+   * application were not uploaded in time.
    */
   pending: ReadonlySet<string>;
 }

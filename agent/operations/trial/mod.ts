@@ -24,9 +24,9 @@ const REMEDY =
   'fix that error, or reinstall the packages containerd, runc and containernetworking-plugins, and run "hypercore check"';
 
 /**
- * Starts a real trial container, only when `install` or `check` asks for it. Concurrent callers share one
- * trial, and its result is reused for a while. The result is only reported, and does not keep workloads off
- * the node.
+ * Tests whether this node can run containers by starting one, only when `hypercore install` or `hypercore
+ * check` asks for it. Concurrent callers share one test, and its result is reused for a while. A failure is
+ * only reported, and does not keep workloads off the node.
  */
 export class ContainerTrial implements AsyncDisposable {
   readonly #engine: Pick<ContainerEngine, "tryContainer">;

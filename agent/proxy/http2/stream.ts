@@ -378,7 +378,10 @@ class ResponseBody implements ContentSink {
   #wanted = Promise.withResolvers<void>();
   #ended = false;
 
-  /** `onCancel` is called when the client resets the stream or disconnects. */
+  /**
+   * Creates the body of an HTTP/2 response. `onCancel` is called when the client resets the stream or
+   * disconnects.
+   */
   constructor(onCancel: () => void) {
     // Avoids an unhandled rejection if the body fails while no write is pending.
     this.#wanted.promise.catch(() => {});

@@ -36,7 +36,10 @@ export class Deadlines {
   #timer: ReturnType<typeof setInterval> | undefined;
   #isPaused = true;
 
-  /** `onFault` receives exceptions thrown by an `onDeadline`; the other deadlines are still checked. */
+  /**
+   * Creates a tracker that checks deadlines every `sweepMs` milliseconds. If a deadline's `onDeadline`
+   * callback throws, `onFault` receives the exception, and the other deadlines are still checked.
+   */
   constructor(
     private readonly options: { sweepMs: number; now: () => number; onFault?: (error: unknown) => void },
   ) {

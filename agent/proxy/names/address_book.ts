@@ -36,7 +36,10 @@ export interface Slot {
 export type AddressEntries = readonly (readonly [address: string, slot: Slot])[];
 
 export interface BookOptions {
-  /** Entries of the previous address book. These addresses are kept, because clients may have cached them. */
+  /**
+   * Virtual addresses that the previous address book had assigned to replicas. They are kept, because clients
+   * may have cached them.
+   */
   earlier?: AddressEntries;
   /** Network from which the virtual addresses are taken, a /16 in CIDR notation. */
   network?: string;

@@ -84,7 +84,7 @@ export class ProxyKeeper {
   /** Stops replacing failed processes. Returns the current process. */
   async close(): Promise<ProxyProcess | undefined> {
     this.#closing.abort();
-    await this.ready?.catch(() => {}); // The error is reported by callers that await `ready`, or by `#replace`.
+    await this.ready?.catch(() => {}); // Ignore a failed start of the proxy process. The code that awaits `ready`, or `#replace`, reports it.
     return this.current;
   }
 

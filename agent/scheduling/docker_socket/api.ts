@@ -14,7 +14,7 @@ import { detailsOf, networkOf, type Sample, summaryOf } from "./views.ts";
 const API_VERSION = "1.44";
 /** The release of Docker that introduced {@linkcode API_VERSION}. Some clients reject older releases. */
 const DOCKER_VERSION = "25.0.0";
-/** How often an open stream checks whether it should end, in milliseconds. */
+/** How often an open stream of the emulated Docker API checks whether it should end, in milliseconds. */
 const STREAM_CHECK_MS = 1_000;
 /**
  * Rate limit of the emulated Docker API: after each request, the client must wait this many times as long as

@@ -95,9 +95,9 @@ export class Uniqueness {
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
     for (const [address, ...others] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
-      // The lock covers a whole domain, but the domain's URL paths can belong to different workloads. Only
-      // the first path was checked when the lock was taken, so check the other paths now. All ports were
-      // checked above.
+      // One lock covers a whole domain, but different URL paths of the domain can belong to different
+      // workloads. Taking the lock checked only the first requested path for conflicts, so check the other
+      // paths now.
       await this.#check(others.filter(isOfDomain), id);
     }
   }

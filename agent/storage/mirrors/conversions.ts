@@ -157,7 +157,8 @@ export class Conversions {
   }
 
   /**
-   * Resolves once no {@linkcode convertUnused} is in progress. No process may start during such a conversion.
+   * Resolves once no conversion that {@linkcode convertUnused} started is in progress. No process may start
+   * on the volume while it is being converted between a plain directory and a disk image.
    */
   async settled(): Promise<void> {
     if (this.#interrupting === 0) await this.idle();

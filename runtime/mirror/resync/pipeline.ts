@@ -16,7 +16,7 @@ export async function* pipeline<T, R>(
   try {
     for await (const item of items) {
       const result = work(item, scope.signal);
-      result.catch(() => {}); // the error is thrown below, when this result is due
+      result.catch(() => {}); // avoid an unhandled rejection; the error is thrown below, when this result is awaited
       pending.push({ item, result });
       while (!hasCapacity(pending.map(({ item }) => item))) yield await pending.shift()!.result;
     }

@@ -77,7 +77,10 @@ export class SnapshotDisk {
   readonly #cleanupProcess: Daemon;
   readonly #diskReserve: number;
 
-  /** `name` is the name of the snapshot's directory. */
+  /**
+   * Sets up the paths and helper processes of a snapshot's disk. `name` is the name of the snapshot's
+   * directory.
+   */
   constructor(context: CopyContext, name: string) {
     this.device = `${context.dir}/${name}/disk`;
     this.#name = name;

@@ -37,7 +37,8 @@ export interface SleepGate extends Disposable {
   use(): Promise<ForwardedActivity>;
   /**
    * Starts holding back new connections to the workload, and calls `onRequest` when the first one arrives.
-   * Returns the workload's network activity up to this call. Throws like `use`.
+   * Returns the workload's network activity up to this call. Throws a RuntimeError if the kernel cannot
+   * report that activity or hold connections.
    */
   hold(onRequest: () => void): Promise<ForwardedActivity>;
   /**

@@ -74,7 +74,7 @@ export type Found =
   | { kind: "ambiguous"; ids: readonly string[] }
   | { kind: "none" };
 
-/** Maximum number of ids in an ambiguous result. */
+/** Maximum number of workload ids that a lookup returns when it matches more than one workload. */
 const MAX_AMBIGUOUS = 16;
 
 /** Queries about the whole cluster, answered from this node's view. */

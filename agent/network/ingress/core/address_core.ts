@@ -368,8 +368,8 @@ function hasMemberAnswered(others: ElectionInputs["others"], answers: readonly s
 }
 
 /**
- * Reports whether this node would own the floating address if it had better connectivity. That is so if the
- * current owner is less suitable than this node in other respects, but has better connectivity.
+ * Reports whether this node loses the election for the floating address only because of its connectivity: the
+ * current owner has better connectivity, but is less suitable in other respects.
  */
 function isPassedOver(reach: Reach, { fitness, others }: ElectionInputs): boolean {
   const holder = holderAmong(others);

@@ -172,7 +172,10 @@ function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly 
   });
 }
 
-/** Returns whether a volume's data is discarded without a replacement. */
+/**
+ * Returns whether a lost node's volume cannot be recovered: there is no backup, no mirror, and no node that
+ * received it in a move.
+ */
 export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
   return atMs === undefined && movedTo === undefined && mirror === undefined;
 }
@@ -429,7 +432,10 @@ function groupWarnings({ volumes }: GroupPlan): string[] {
   ];
 }
 
-/** Returns a warning if workloads that write to a share start again, because nothing stops their old instances. */
+/**
+ * Returns a warning if `node lost` restarts workloads that write to a network share. The share cannot reject
+ * their old instances, which may still be running on the lost machine.
+ */
 function shareWarnings(groups: readonly GroupPlan[]): string[] {
   const names = groups.flatMap(({ workloads }) => workloads)
     .filter(({ workload, obstacle }) =>

@@ -123,8 +123,8 @@ export class RestartWatch {
       : { problem: `it is not ready after ${READY_MS / 60_000} minutes` };
     if (status === "completed") return {};
     if (status === "failed") return { problem: endOf(workload) };
-    // The generation has not increased yet, so this node still sees the replica's state from before the
-    // restart.
+    // Keep waiting while the replica's generation (its count of starts) has not increased. Until then, this
+    // node still sees the replica's state from before the restart.
     if (generation <= this.#options.generation) return pending;
     if (status === "stopped") return { problem: "it was stopped" };
     this.#firstRestarts ??= restarts;

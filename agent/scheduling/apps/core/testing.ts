@@ -84,7 +84,7 @@ export class AppBench implements AppsView {
   readonly cordoned = new Set<string>();
   /** Steps that were performed, such as `start web.1 v2`. */
   readonly log: string[] = [];
-  /** Called after each change, to check invariants. */
+  /** Called after each change of the simulated cluster, so that a test can check its invariants. */
   check: () => void = () => {};
   app: AppRecord | undefined;
   latest: { value: AppRollout } & Origin | undefined;
