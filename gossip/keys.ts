@@ -106,7 +106,7 @@ export async function askForKeys(
   return result;
 }
 
-/** Returns the initial result, before any member has responded. */
+/** Returns the initial result of a query about the gossip keys, before any member has responded. */
 function emptyKeyResult(living: readonly string[]): KeyResult {
   return {
     ok: false,

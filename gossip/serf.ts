@@ -39,7 +39,7 @@ const LEAVE_TIMEOUT_MS = 15_000;
 /** Listener for all events that a {@linkcode Serf} emits, except the outcomes of probes. */
 export type SerfListener = (event: Exclude<SerfEvent, ProbeOutcome>) => void;
 
-/** Result of a reachability check. */
+/** Result of checking which gossip members respond to this node. */
 export interface Reachability {
   /** Number of alive members when the check started, this one included. */
   members: number;
@@ -147,7 +147,7 @@ export class Serf implements AsyncDisposable {
     return this.#lost.promise;
   }
 
-  /** The protocol's state machine. Use it only to read sizes, counters and coordinates. */
+  /** The state machine of the Serf protocol. Use it only to read sizes, counters and network coordinates. */
   get core(): SerfCore {
     return this.#core;
   }

@@ -9,7 +9,10 @@ const RESUME_RETRY_MS = 1_000;
 /** Work to do while workloads are paused, or just before. It must stop when the signal aborts. */
 export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
 
-/** Resumes some of the paused workloads before the others. Other operations on them still wait for the end of the pause. */
+/**
+ * Resumes the paused workloads with these ids, while the others stay paused. Other operations on the resumed
+ * workloads, such as a stop, still wait until the whole pause has ended.
+ */
 export type ResumeEarly = (ids: readonly string[]) => Promise<unknown>;
 
 /**

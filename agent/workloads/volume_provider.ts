@@ -32,7 +32,10 @@ export interface VolumeProvider {
       signal?: AbortSignal;
     },
   ): Promise<AcquiredMounts>;
-  /** Resolves once a process may start with these mounts, because no other node has newer data. */
+  /**
+   * Resolves once it is certain that no other node has newer data for the volumes among these mounts. Only
+   * then may a process start with them.
+   */
   requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void>;
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */
   areMirrored(mounts: readonly ContainerMount[]): boolean;

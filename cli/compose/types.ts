@@ -192,7 +192,10 @@ export interface ProjectOutline {
   keys?: ReadonlyMap<string, string>;
   /** Cluster names of the services whose profiles are active. Absent if there are no Compose files. */
   activeServices?: readonly string[];
-  /** How to treat orphaned services, as set by COMPOSE_REMOVE_ORPHANS or COMPOSE_IGNORE_ORPHANS. */
+  /**
+   * Whether to remove or ignore deployed services that the Compose files no longer define, as set by
+   * COMPOSE_REMOVE_ORPHANS or COMPOSE_IGNORE_ORPHANS.
+   */
   orphans?: ComposeApplication["orphans"];
   /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
   folder?: string;

@@ -133,8 +133,8 @@ function problemLines(cause: Cause, advice?: string): string[] {
 }
 
 /**
- * Returns the lines about the effects of a problem. They have no remedies, because an effect goes away with
- * its cause.
+ * Formats the consequences of a problem for `hypercore check`, one per line. The lines suggest no remedies,
+ * because fixing the problem also ends its consequences.
  */
 function effectLines(effects: readonly Finding[], advice?: string): string[] {
   const ordered = effects.toSorted((a, b) => Number(a.isForecast) - Number(b.isForecast));

@@ -8,7 +8,7 @@ const HEAD_BYTES = 32;
 /** Number of bytes hashed at the end of a long message. */
 const TAIL_BYTES = 16;
 
-/** Number of slots of the cache; a power of two. */
+/** Number of slots in the cache of recently seen Serf messages. Must be a power of two. */
 const SEEN_SLOTS = 512;
 
 /**

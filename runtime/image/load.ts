@@ -63,7 +63,10 @@ interface Stored {
   size: number;
 }
 
-/** An image in the archive, with its index or manifest in `top`. */
+/**
+ * An image in the archive that is being loaded. `top` is the image's top-level document: its index or its
+ * manifest.
+ */
 interface ArchivedImage {
   name: ArchivedName;
   top: Document;

@@ -406,7 +406,7 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     .join("\n") + "\n";
 }
 
-/** Parsed listing of the nft table. */
+/** The parsed output of `nft list table` for the agent's firewall table. */
 export interface Listing {
   /** The nft rules that apply to all containers, as text. */
   rules: string;

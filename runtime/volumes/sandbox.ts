@@ -51,8 +51,8 @@ export interface Access {
   readable?: readonly string[];
   writable?: readonly string[];
   /**
-   * An opened directory inside an untrusted tree. The program can write to it at {@linkcode
-   * OPENED_DIRECTORY}.
+   * An open handle to a directory whose path cannot be trusted. The sandboxed program can write to that
+   * directory at {@linkcode OPENED_DIRECTORY}.
    */
   opened?: ForeignFile;
   /**

@@ -45,7 +45,10 @@ export class Cluster {
     this.metrics = metrics;
   }
 
-  /** Applies an update. The first update of a connection replaces the whole state. */
+  /**
+   * Applies an update from the agent to the dashboard's copy of the cluster state. The first update of a
+   * connection replaces the whole state.
+   */
   apply(update: DashboardUpdate, { isFirst, nowMs }: { isFirst: boolean; nowMs: number }): void {
     if (isFirst) {
       this.connections++;

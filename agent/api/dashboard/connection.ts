@@ -56,7 +56,8 @@ export class Connection {
       } catch (error) {
         if (isLoggedOut(error)) return this.#become("logged-out");
       }
-      // A hidden page disconnects on purpose, and reconnects when it is visible again.
+      // If the stream was aborted on purpose because the page is hidden, mark the data as paused. The page
+      // reconnects when it is visible again.
       this.cluster.isPaused ||= stream.signal.aborted;
       this.#become(stream.signal.aborted ? this.status : "lost");
       await this.#pause(backoffMs(retries, { firstMs: FIRST_PAUSE_MS, maxMs: MAX_PAUSE_MS }));

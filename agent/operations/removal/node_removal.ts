@@ -100,8 +100,8 @@ export class NodeRemoval {
     const having = (...kinds: ReturnType<typeof kindOf>[]) =>
       manager.list().filter((each) => kinds.includes(kindOf(each)));
     yield* this.#await(() => having("job").map((job) => ({ text: `job ${nameOf(job)} to finish` })));
-    // Wait until the stopped replicas are recorded as stopped. Otherwise, their applications would start them
-    // on other nodes.
+    // Wait until each application has recorded that its stopped replicas on this node are meant to stay
+    // stopped. Otherwise, it would start them on other nodes.
     yield* this.#await(() =>
       having("stopped").filter(({ id, spec }) =>
         !apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id)

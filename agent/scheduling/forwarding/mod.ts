@@ -80,7 +80,10 @@ const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
 
-/** The alternatives to suggest to plain HTTP clients, which cannot use streaming calls. */
+/**
+ * Plain HTTP clients cannot use streaming calls. These constants name the non-streaming calls to suggest to
+ * such clients.
+ */
 const BY_EXEC_SYNC = { instead: "POST /hypercore.v1.WorkloadService/ExecSync" };
 const BY_LOGS = { instead: "POST /cluster.services.api.ClusterService/Logs" };
 const FILE_PATH = "/files?id=NAME&path=PATH on the HTTP port";

@@ -77,8 +77,8 @@ export class Eligibility implements GroupEligibility {
   }
 
   /**
-   * Returns a reason for rejection if the other node would mount a new, empty directory in place of one that
-   * has files on this node.
+   * Returns why the node `nodeId` is unsuitable if it lacks a bind-mounted directory that has files on this
+   * node. The workload would get a new, empty directory there.
    */
   async #lackOfFiles(
     requests: readonly VmSpawnRequest[],

@@ -216,8 +216,8 @@ export class HeldVolume {
   async shutDown(deadline: AbortSignal): Promise<void> {
     const { mount } = this;
     try {
-      // Keep supervising the volume during the flush, so that a mirror that fails is dropped and does not
-      // block it.
+      // Stop supervising the volume only after the flush. If a mirror fails meanwhile, the supervision drops
+      // that mirror, so that it does not block the flush.
       await mount.flush(deadline).finally(() => void this.end());
     } catch (error) {
       this.#context.note(

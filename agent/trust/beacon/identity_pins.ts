@@ -58,7 +58,10 @@ export class PinnedPeers {
     return verdict;
   }
 
-  /** Verifies a claimed identity like {@linkcode PinnedPeers.accept}, but changes no pins. */
+  /**
+   * Verifies the identity that a node claims, against the public key that is stored (pinned) for that node.
+   * Unlike {@linkcode PinnedPeers.accept}, it does not update the stored key.
+   */
   check(claim: IdentityClaim): PinVerdict {
     const pin = this.#pins.get(claim.nodeId);
     if (pin !== undefined && isSameBytes(pin.publicKey, claim.publicKey)) {

@@ -89,7 +89,10 @@ export class Sleeper implements WorkloadSleeper {
    * Limits concurrent wakes of microVMs separately, so that their slow boots do not keep containers waiting.
    */
   readonly #vmWakes = new Semaphore(MAX_CONCURRENT_WAKES);
-  /** Abort controllers for pending task creations, by workload id. Aborted when a request for the workload arrives. */
+  /**
+   * A sleeping workload's next process is created in advance. These controllers cancel the creations that are
+   * still queued, by workload id. One is aborted when a request for its workload arrives.
+   */
   readonly #queued = new Map<string, AbortController>();
   /** Pending starts of sleeping workloads, by workload id. */
   readonly #waking = new Map<string, Promise<void>>();

@@ -468,7 +468,10 @@ function addPlacementOptions(command: Command) {
     );
 }
 
-/** Adds the options of the spawn call: schedule, request id, dry run, JSON output. */
+/**
+ * Adds the flags `--schedule`, `--time-zone`, `--request-id`, `--dry-run` and `--json` to a command that
+ * starts a workload.
+ */
 function addCallOptions(command: Command) {
   return command
     .addOption(

@@ -28,7 +28,10 @@ export interface VolumeEntry {
   source?: string;
   target: string;
   isReadOnly: boolean;
-  /** Options that would have an effect in Docker or Podman on Linux, but have none here. */
+  /**
+   * The options of this mount that Hypercore ignores, although they would have an effect in Docker or Podman
+   * on Linux.
+   */
   ignored: readonly string[];
   /**
    * Value of `bind.recursive`, which Hypercore ignores. In Docker, it controls the file systems that are

@@ -21,7 +21,10 @@ export interface HostIpv6Options {
   subnet: Subnet;
   /** The object that manages the containers' veth pairs. Its flag `hasIpv6` is set once IPv6 is available. */
   links: { hasIpv6: boolean };
-  /** Adds IPv6 to the existing links and published ports. */
+  /**
+   * Called once IPv6 is enabled on the host. Adds IPv6 to the existing containers' veth pairs and to the
+   * published ports.
+   */
   onEnabled: () => Promise<unknown>;
   run: RunCommand;
   writeSysctl: WriteSysctl;

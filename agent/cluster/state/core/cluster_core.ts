@@ -448,7 +448,7 @@ export class ClusterCore {
     return new Set(this.#context.requests.memberIds()).has(nodeId);
   }
 
-  /** Further read-only queries of the cluster state, which the incident history needs. */
+  /** The read-only queries of the cluster state that are needed to record the history of incidents. */
   get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds" | "reportedWorkloads"> {
     return this.#reads;
   }

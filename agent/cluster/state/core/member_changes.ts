@@ -24,7 +24,7 @@ export interface MembershipChange {
 /** The previous member list, for comparison with the next one. */
 export interface KnownMembers {
   readonly members: readonly ClusterMember[];
-  /** Whether all ids are unique. */
+  /** Whether no two members in the list have the same id. */
   readonly areDistinct: boolean;
 }
 

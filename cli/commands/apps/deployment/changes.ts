@@ -40,7 +40,7 @@ export interface Changes {
   departures: MigrationToDocker[];
 }
 
-/** Services that were running before the command stopped them. */
+/** Running services that a deployment command has stopped temporarily. */
 export interface StoppedServices {
   application: string;
   services: string[];
