@@ -85,7 +85,9 @@ export class RuntimeCatalog {
   }
 
   /**
-   * Resolves a runtime. Throws `invalid` for an invalid selection, `precondition` for a missing requirement.
+   * Determines how to run containers with the selected runtime, such as runc, gVisor or a virtual machine.
+   * Throws `invalid` for an invalid selection, and `precondition` if this node lacks something that the
+   * runtime requires.
    */
   async resolve(
     selection: RuntimeSelection,

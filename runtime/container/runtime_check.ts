@@ -90,7 +90,10 @@ export class RuntimeCheck implements AsyncDisposable {
     void this.repeat();
   }
 
-  /** Checks again, or joins the check in progress. Does nothing before {@linkcode start}. Never rejects. */
+  /**
+   * Checks again whether this node can run containers, or waits for the check in progress. Does nothing
+   * before {@linkcode start}. Never rejects.
+   */
   repeat(): Promise<void> {
     if (this.#timer === undefined) return Promise.resolve();
     return this.#running ??= this.#check().finally(() => this.#running = undefined);

@@ -194,7 +194,9 @@ export class Image {
     await this.resize(sizeBytes);
   }
 
-  /** Changes the capacity that is available to the file system. Throws `invalid`. */
+  /**
+   * Resizes the disk image so that `capacityBytes` are available to the file system in it. Throws `invalid`.
+   */
   async setCapacity(capacityBytes: number): Promise<void> {
     const { hasTrailer } = await this.layout();
     await this.resize(capacityBytes + (hasTrailer ? TRAILER_BYTES : 0), { hasTrailer });

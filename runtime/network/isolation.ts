@@ -234,7 +234,10 @@ export class GroupCommit {
     this.#commit = commit;
   }
 
-  /** Resolves once the change is committed. Rejects with the error of `commit`. */
+  /**
+   * Queues an nft script, and resolves once it has been committed in a transaction. Rejects with the error of
+   * `commit`.
+   */
   change(script: string, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
       this.#pending.push({ script, signal, resolve, reject });

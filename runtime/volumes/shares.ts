@@ -16,7 +16,10 @@ import { deviceOf, parseShareAddress, SHARE_TYPES } from "./share_address.ts";
 
 /** Time after which an attempt to mount or unmount a share is given up, in milliseconds. */
 const TIMEOUT_MS = 30_000;
-/** Time after which a server that has not responded to a probe counts as silent, in milliseconds. */
+/**
+ * Time after which the server of a network share counts as unresponsive if it has not answered a probe, in
+ * milliseconds.
+ */
 const PROBE_MS = 10_000;
 /** Time after which copying an image's files to an empty share is given up, in milliseconds. */
 const SEED_TIMEOUT_MS = 600_000;

@@ -43,7 +43,8 @@ if ($has_special_files) {
   $changed{"$root/."} = 1;
 }
 
-# Start all writes first, so that they need only a few journal commits. fsync reports any write errors later.
+# Start the writeback of all changed files before the first fsync, so that the file system needs only a few
+# journal commits. fsync reports any write errors later.
 for my $path (keys %changed) {
   my $file = open_path($path);
   syscall($sys_sync_file_range + 0, fileno $file, 0, 0, $SYNC_FILE_RANGE_WRITE);

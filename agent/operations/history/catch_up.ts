@@ -50,7 +50,10 @@ export class CatchUp {
     this.proceed();
   }
 
-  /** Asks more nodes for their history in the background, if too few have responded so far. */
+  /**
+   * Asks further nodes for their history of incidents and events, in the background. Does nothing once
+   * `SOURCES` nodes have responded.
+   */
   proceed(): void {
     if (this.#asked.answered.size >= SOURCES) return;
     this.#running ??= this.#askAll().finally(() => this.#running = undefined);

@@ -403,8 +403,8 @@ function scheduleOf(
 }
 
 /**
- * Returns the target of a request. Credentials that the request omits are taken from the previous target,
- * unless the address has changed.
+ * Returns the offsite backup target that a request specifies. Credentials that the request omits are taken
+ * from the previous target, unless the address has changed.
  */
 function withCredentials(given: Target | undefined, before: Target | undefined): Omit<Target, "recoveryKey"> {
   const { credentials = {}, sshKey = "" } = given ?? {};

@@ -89,8 +89,8 @@ export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): S
 }
 
 /**
- * Uploads an image to the target. Returns the reason if this node cannot get the image. Throws the errors of
- * the target.
+ * Uploads an image to the offsite backup repository. Returns the reason if this node cannot get the image.
+ * Throws if the upload to the repository fails.
  */
 export async function uploadImage(
   { digest, reference }: LoadedVersion,

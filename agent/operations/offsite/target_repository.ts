@@ -142,7 +142,8 @@ export class TargetRepository implements AsyncDisposable {
   /** Creates the repository. Fails if it already exists. */
   async create(): Promise<void> {
     const { url } = this.target;
-    // Create the directory first. restic would create a missing directory only inside its sandbox.
+    // If the repository is a local directory, create that directory before running `restic init`. restic
+    // would create a missing directory only inside its sandbox.
     if (parseTargetAddress(url).kind === "folder") await makeDirectory(url, { mode: 0o700 });
     await this.#run(["init"], { timeoutMs: QUERY_TIMEOUT_MS });
   }

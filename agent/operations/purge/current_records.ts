@@ -5,7 +5,7 @@ import { minorityReason } from "../../cluster/state/core/rank.ts";
 import type { ClusterConfig } from "../../config.ts";
 import { refusal } from "../../scheduling/apps/check_application.ts";
 
-/** How long the members have to send their records, in milliseconds. */
+/** Timeout for fetching the latest records from all live members before a purge, in milliseconds. */
 const FETCH_MS = 15_000;
 
 export interface RecordSources {

@@ -56,7 +56,8 @@ export class Settings implements Feature {
       list: () => ({ settings: this.#list() }),
       set: (request) => this.#set(request),
     },
-    // The values are not recorded in the audit log, because one of the settings is a secret.
+    // Record only a setting's name in the audit log, and not its value, because one of the settings is a
+    // secret.
     access: { list: READ, set: { ...changes("admin", "name"), isOverridable: true } },
   })];
   readonly peerApis = [peerApi(SettingsPeerService, {

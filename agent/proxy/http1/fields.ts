@@ -171,7 +171,7 @@ export class Fields {
     }
   }
 
-  /** Excludes a field from forwarding. */
+  /** Excludes the header field at index `i` from the forwarded message. */
   omit(i: number): void {
     this.words[i * WORDS_PER_FIELD] = Field.HopByHop;
   }

@@ -148,7 +148,7 @@ export interface PlaceMoved extends MoveOptions {
    * it to be healthy.
    */
   isSetMember?: boolean;
-  /** Id of the target node; undefined if any node is allowed. */
+  /** Id of the node to which the workload must move; undefined if any node is allowed. */
   to: string | undefined;
   onTry: (nodeName: string) => void;
 }

@@ -235,8 +235,8 @@ type Addressed = Pick<
 >;
 
 /**
- * Returns whether an address conflicts with the address `held` of another owner. `held` has the form
- * `KIND/VALUE`.
+ * Returns whether a workload's address, such as a host port or a domain, conflicts with the address `held`
+ * that is already in use. `held` has the form `KIND/VALUE`.
  */
 export function conflicts({ kind, value, sharesDomain }: Address, held: string): boolean {
   const [heldKind, heldValue] = held.split(/\/(.*)/);

@@ -74,8 +74,8 @@ export class MemberImages implements ImageMembers {
     };
     const { first, further } = this.#candidates(image);
     const earlier = (await Promise.all(first.map(ask))).find((nodes) => nodes !== undefined) ?? [];
-    // Query further members in growing waves. A node that is merely slow must not trigger calls to all other
-    // nodes, which would slow it down even more.
+    // Ask the remaining members for the image's blobs in batches of growing size. Otherwise, one slow node
+    // would trigger calls to all other nodes at once, which would slow it down even more.
     const waves = growingWaves(further).map((ids) => {
       let answers: Promise<unknown> | undefined;
       return () => answers ??= Promise.all(ids.map(ask));

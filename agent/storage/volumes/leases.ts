@@ -31,7 +31,10 @@ const EXTEND_ATTEMPTS = 3;
  * lease ends the agent stops the volume's workloads. Both are fractions of the lease's duration.
  */
 const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
-/** How often deadlines are checked and failed renewals are retried, in milliseconds. */
+/**
+ * How often the deadlines of volume leases are checked and failed lease renewals are retried, in
+ * milliseconds.
+ */
 const TICK_MS = 500;
 
 export interface LeasesOptions {

@@ -135,7 +135,7 @@ export async function makeUploadDirectory(
   login: Login,
   { io, signal, machine }: { io: Io; signal: AbortSignal; machine: string },
 ): Promise<{ path: string } & AsyncDisposable> {
-  // Use the home directory, because /tmp may be mounted with noexec.
+  // Create the upload directory in the remote user's home directory, because /tmp may be mounted with noexec.
   const path = `./.hypercore-${crypto.randomUUID()}`;
   await login.run(`mkdir -m 700 ${path}`, { signal });
   return {

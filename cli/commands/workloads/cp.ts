@@ -165,7 +165,9 @@ export async function local<T>(work: Promise<T>): Promise<T> {
 
 /** Local target of copied files, by the rules of `docker cp`. */
 interface LocalTarget {
-  /** If the target is a symbolic link to a file, the path of that file. */
+  /**
+   * The local path to copy to. If the given path is a symbolic link to a file, this is the path of that file.
+   */
   path: string;
   /** Type of the existing file at `path`. */
   type: "directory" | "file" | "nothing";

@@ -567,9 +567,9 @@ function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string
     !copies.some(({ nodeId }) => nodeId === holder)
   );
   if (kept === undefined) return undefined;
-  // Choose the last of the remedies that the message offers. Normally it is to check the volume's data and
-  // delete the diverged copy. But a volume with fewer than its minimum number of copies is not mounted and
-  // cannot be checked, so suggest lowering the minimum in that case.
+  // Choose the last of the remedies that the returned advice lists. Normally the user should check the
+  // volume's data and delete the diverged copy. But a volume with fewer than its minimum number of copies is
+  // not mounted and cannot be checked, so suggest lowering the minimum in that case.
   const last = copies.length < minCopiesOf(register)
     ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
     : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;

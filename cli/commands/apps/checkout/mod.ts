@@ -107,8 +107,9 @@ async function offerKnownPath(
 }
 
 /**
- * Writes the stored project files, unless the new project directory already has files. Returns the lines of
- * the report.
+ * Writes the project files that the cluster has stored into the new project directory, unless that directory
+ * already has files. Returns the lines that `checkout` prints about the files, such as which ones are
+ * missing.
  */
 async function bringFiles(
   stored: GetProjectResponse | undefined,

@@ -303,8 +303,8 @@ export class StateTracker {
         if (before !== undefined && before.header.cordoned !== view!.state!.header.cordoned) {
           this.#context.note(nodeId, cordonNote(view!.member.name, !before.header.cordoned));
         }
-        // Cancel the pending fetch of the node's state only if no later version has been announced. Gossip
-        // events can arrive out of order.
+        // Cancel the pending fetch of the node's state only if the node has not announced a later version
+        // than the one just applied. That can happen because gossip events can arrive out of order.
         if (!isOlder(view!.state!, this.#missed.get(nodeId))) {
           this.#missed.delete(nodeId);
           this.#fetches.satisfied(nodeId);

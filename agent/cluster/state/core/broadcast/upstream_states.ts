@@ -37,7 +37,9 @@ export class UpstreamStates {
   readonly #stopping = new Map<string, { nodeId: string; sinceMs: number }>();
   #dueMs = 0;
   #sweepMs = 0;
-  /** Number of rejected fragments. */
+  /**
+   * Number of state fragments from nodes that run the upstream Go implementation that this node has rejected.
+   */
   refused = 0;
 
   constructor(context: CoreContext, selfName: string) {

@@ -24,7 +24,7 @@ export interface LostWorkload {
   id: string;
   /** Id of the failed node that ran the workload. */
   from: string;
-  /** Monotonic time at which the failure was detected, in milliseconds. */
+  /** When the failure of the workload's node was detected, in monotonic milliseconds. */
   deadMs: number;
   /** The workload's generation number: the highest one among its known instances. */
   generation: bigint;
