@@ -58,7 +58,7 @@ export class CallLimits {
   }
 }
 
-/** A token bucket for each name. */
+/** Rate limiter with a separate token bucket for each API token's name. */
 class Buckets {
   /**
    * For each name, the time at which its token bucket will be full again, in milliseconds. Full buckets are

@@ -225,7 +225,8 @@ export class ClusterEffects {
           turn = undefined;
         }
       }
-      // Start the workload on another node. This throws if the request only allows the failed node.
+      // Start the workload on another node. This throws if the workload's spawn request allows only the
+      // failed node.
       const { nodeId, response } = await placer.place(request, {
         id,
         generation: Number(generation),

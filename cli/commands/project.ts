@@ -170,8 +170,8 @@ async function resolveService(
 }
 
 /**
- * Returns the error for an ambiguous name. `spellings` maps each possible kind to an unambiguous way to write
- * it.
+ * Returns the error for an ambiguous name on the command line. `spellings` maps each kind of object that the
+ * name could mean to an unambiguous way to write it.
  */
 export function ambiguity(text: string, spellings: Readonly<Record<string, string>>): UsageError {
   const choices = Object.entries(spellings).map(([kind, spelling]) => `${spelling} for the ${kind}`);

@@ -144,7 +144,7 @@ export function encodeKeyResponse(response: KeyResponse): Uint8Array {
     .string("Result").bool(response.result).finish();
 }
 
-/** Decodes a key response. The reader must be positioned after the type byte. */
+/** Decodes a member's response to a key ring query. The reader must be positioned after the type byte. */
 export function decodeKeyResponse(reader: MsgpackReader): KeyResponse {
   const response: KeyResponse = { result: false, message: "", keys: [], primaryKey: "" };
   for (let entries = reader.map(); entries > 0; entries--) {

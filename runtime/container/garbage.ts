@@ -54,9 +54,9 @@ export async function collectGarbage(
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));
   };
-  // A container needs containerd leases only during an operation, so delete those of all idle containers.
-  // This skips the ids in `live`. It must therefore run before the step `unfinished`, which adds the fully
-  // created containers to `live`.
+  // Delete the containerd leases of all idle containers, because a lease is needed only during an operation.
+  // This step skips the ids in `live`, so it must run before the step `unfinished` adds the fully created
+  // containers to `live`.
   await attempt("leases", async () => {
     for (const { id, leaseId } of await leaseOwners(context)) {
       await exclusively(id, () => deleteLease(context, leaseId));

@@ -75,7 +75,10 @@ class Restart {
   #runtime!: ResolvedRuntime;
   #mounts!: Mount[];
   #isDiskNew = false;
-  /** Pending removal of the previous task. Runs concurrently with the preparation of the new task. */
+  /**
+   * Pending removal of the container's previous containerd task. Runs concurrently with the preparation of
+   * the new task.
+   */
   #clearing: Promise<void> | undefined;
   #network!: ContainerNetwork;
   #namespace: TaskNamespace | undefined;

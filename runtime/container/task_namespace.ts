@@ -20,7 +20,7 @@ import { FILTER_LABEL } from "../volumes/setuid_files.ts";
 
 /** Key of the annotation in which {@linkcode TaskNamespace.adapt} stores the original mounts of a spec. */
 const MOUNTS = `${ENGINE_PREFIX}mounts`;
-/** Key of the annotation with the original seccomp filter, if it was changed. */
+/** Key of the OCI annotation that stores a container's original seccomp filter, if the filter was changed. */
 const SECCOMP = `${ENGINE_PREFIX}seccomp`;
 /** Key of the annotation that stores the whole original spec, for a task that runs a VMM. */
 const GUEST = `${ENGINE_PREFIX}guest`;

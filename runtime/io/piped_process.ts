@@ -193,7 +193,10 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
     }
   }
 
-  /** Disables backpressure. The producers must then limit the output themselves. */
+  /**
+   * Disables backpressure, so that this output queue can grow without limit. Whoever writes to the queue must
+   * then limit the amount.
+   */
   lift(): void {
     this.#unbounded = true;
     this.#wakeProducers();

@@ -160,7 +160,8 @@ export class Daemon {
       await this.remove();
       throw new RuntimeError("failed", `Cannot start "${command[0]}": ${reasonOf(cause)}`, { cause });
     } finally {
-      // Discard further output: unauthenticated connections could otherwise grow a log without bound.
+      // Discard the daemon's further error output. Otherwise, unauthenticated connections to the daemon could
+      // make a log grow without limit.
       child?.stderr?.destroy();
       child?.unref();
     }

@@ -162,7 +162,7 @@ export class PrimaryStack implements Primary, Disposable {
     return { deletedBytes: Math.max(0, 512 * blocks! - dataBytes), dataBytes };
   }
 
-  /** Returns the capacity that is available to the file system, in bytes. */
+  /** Returns the capacity that is available to the volume's file system, in bytes. */
   capacityBytes(): Promise<number> {
     return this.#isSettled ? this.#capacityBytes.get() : this.#image.capacityBytes();
   }

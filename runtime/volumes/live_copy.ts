@@ -244,8 +244,9 @@ export class LiveCopy implements StagedCopy {
   }
 
   /**
-   * Copies only the given changes, and returns the places in the target that have changed. Does nothing and
-   * returns undefined if a changed file has hard links, or if an overlayfs may have hidden some changes.
+   * Copies only the changed paths from the source directory to the target directory, and returns the paths
+   * that it has changed in the target. Does nothing and returns undefined if a changed file has hard links,
+   * or if an overlayfs may have hidden some changes.
    */
   async #copyChanges(changes: Changes, signal: AbortSignal): Promise<ChangedPlaces | undefined> {
     const { inside } = this.#source;

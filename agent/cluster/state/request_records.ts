@@ -53,7 +53,10 @@ export class RequestRecords implements StoredRequests {
    * decrypted.
    */
   readonly #decoded = new WeakMap<StoredRecord, Decoded>();
-  /** Cached results of {@linkcode ofNode}, valid while the records have this digest. */
+  /**
+   * Cache of the stored spawn requests of each node, as returned by {@linkcode ofNode}. It is valid as long
+   * as the digest of the cluster's records equals `digest`.
+   */
   #cache = { digest: 0n, nodes: new Map<string, StoredNode | undefined>() };
   /** Cached result of {@linkcode activeMemberIds}, valid while the records have this digest. */
   #active = { digest: 0n, ids: [] as string[] };

@@ -344,8 +344,8 @@ export class NodeLoss {
       return fail(error);
     }
     for (const { workload: { state, request }, obstacle } of group.workloads) {
-      // Remove only standalone workloads. A replica stays part of its application, which reports why it
-      // cannot start.
+      // If a workload of the lost node cannot be started again, remove it, unless it is a replica. A replica
+      // stays part of its application, which reports why it cannot start.
       if (obstacle !== undefined && request.replica === undefined) {
         driver.tombstone({ id: state.id, generation: state.generation });
       }

@@ -190,7 +190,10 @@ export class HopListener {
   }
 }
 
-/** Serializes the properties that the listeners use. If the result changes, the listeners must be replaced. */
+/**
+ * Serializes the settings of the proxy's listeners for other nodes: addresses, port and certificate. If the
+ * result changes, the listeners must be replaced.
+ */
 function describe({ bindHosts, port, certificate }: HopSettings): string {
   return JSON.stringify([bindHosts, port, certificate]);
 }

@@ -47,8 +47,8 @@ export class FairPool {
   #census?: UsageIndex;
 
   /**
-   * Each slot also takes a slot in `parent`, an overall pool that several pools share. The parent must not
-   * have a parent itself.
+   * `max` is the capacity of this pool. Each of its slots also counts against `parent`, an overall pool that
+   * several pools share. The parent must not have a parent itself.
    */
   constructor(readonly max: number, private readonly parent?: FairPool) {}
 

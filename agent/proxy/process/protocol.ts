@@ -38,8 +38,8 @@ export type FixedOptions =
   & { accessLog?: AccessLogOptions };
 
 /**
- * The setter methods of {@linkcode Proxy} that are called again before the routes are applied, when a proxy's
- * state is restored. Each is called once, with its most recent argument.
+ * The setter methods of {@linkcode Proxy} that are replayed before the routes, when a proxy's state is
+ * restored. Each is called once, with its most recent argument.
  */
 export const EARLY_SETTERS = ["setCertificates", "setClusterAddresses", "setSiteSettings"] as const;
 /** Setter methods of {@linkcode Proxy} that are replayed after the routes, because they open ports. */

@@ -322,8 +322,8 @@ export class LocalNode {
   #startFailed(request: VmSpawnRequest, options: LocalStart & { error: unknown }): void {
     const { id, error, lostNodeId, generation = 1, createdAtMs, restarts } = options;
     const takeover = lostNodeId === undefined ? undefined : { lostNodeId, generation, createdAtMs, restarts };
-    // Record the failed start only if the cluster will retry it, that is, for a replica or a failover. In
-    // other cases the client receives the error.
+    // Record the failed start only if the cluster will retry it, which it does for a replica or after a
+    // failover. Otherwise the client that requested the start receives the error.
     if (request.replica ?? takeover) {
       this.#options.manager.startFailures.add(id, { request, error, takeover });
     }

@@ -247,7 +247,10 @@ export class CopyFiles {
     await Deno.link(this.#path(file), path);
   }
 
-  /** Stops the daemons of a copy and deletes its file, if it exists. */
+  /**
+   * Stops the QEMU daemons of a volume copy, and deletes its disk image. Does nothing if the copy does not
+   * exist.
+   */
   remove(id: string): Promise<void> {
     return this.lock.run(id, async () => {
       const file = this.#files.get(id);

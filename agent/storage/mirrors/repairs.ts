@@ -114,8 +114,8 @@ export class Repairs {
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
   /**
-   * How far the failed resyncs of each volume copy have come, by the copy's id: the fewest bytes that were
-   * still to be sent at any failure.
+   * The best progress that a failed resync has made, by the id of the volume copy. It is measured as the
+   * number of bytes that were still to be sent.
    */
   readonly #leastLeft = new Map<string, number>();
   /** Resyncs in progress, by copy id. */

@@ -130,7 +130,7 @@ export type RegistryTask = "health" | "register";
 /** State of the connection to the beacon registry. */
 export type RegistryState =
   | { kind: "connected" }
-  /** Not registered; the node continues without the registry. */
+  /** This node is not registered with the beacon registry, and continues without it. */
   | { kind: "disconnected"; reason: string };
 
 /** Schedules requests to the beacon registry. A pure state machine; `nowMs` is a monotonic time. */

@@ -15,7 +15,7 @@ export const MAX_LINE_BYTES = 65_536;
 /** A signed proof. In a proof log, it is one line of canonical JSON. */
 export interface ProofEntry {
   readonly body: ProofBody;
-  /** SHA-256 of the body's canonical JSON, hex. */
+  /** SHA-256 of the canonical JSON of `body`, in hex. */
   readonly hash: string;
   /** Public key that verifies the signature, base64. */
   readonly key: string;

@@ -46,7 +46,10 @@ export async function dashboard(options: ClientOptions, io: Io): Promise<number>
   return exitCode.ok;
 }
 
-/** Matches the names of the request and response headers that the tunnel forwards. */
+/**
+ * Matches the names of the HTTP headers that the local dashboard server forwards between the browser and the
+ * remote agent.
+ */
 const PASSED = /^(connect-|grpc-|x-grpc-|content-(type|encoding)$|accept$)/;
 /**
  * Path of the RPC that the local dashboard server refuses to forward. With it, a browser could log in

@@ -9,8 +9,8 @@ import { type Lookup, outlineOfFiles } from "../project.ts";
 /** The deployed services of an application, divided by whether the Compose files select them. */
 export interface ProjectPart {
   /**
-   * The services with replicas that the command applies to. `others` are the services with replicas that it
-   * leaves alone.
+   * The deployed services that the Compose files select, and that the command therefore applies to. `others`
+   * are the remaining ones. Both lists include only services that have replicas.
    */
   own: ServiceState[];
   others: ServiceState[];

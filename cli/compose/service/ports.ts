@@ -69,8 +69,8 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
       notes.action(item, NOT_OPENED);
     } else served.push([item, entry]);
   }
-  // Handle entries without a host port last, because the service's URL gets ports 80 and 443 only if no other
-  // entry publishes them.
+  // Handle the `ports` entries without a host port last, because the service's URL gets ports 80 and 443 only
+  // if no other entry publishes them.
   for (const [item, entry] of served) serveAtUrl(item, entry, draft);
 }
 

@@ -25,7 +25,7 @@ export class Snapshots {
     this.#parts = parts;
   }
 
-  /** A signal that is aborted if a snapshot exists, or as soon as one is created. */
+  /** A signal that is aborted if the volume has a snapshot, or as soon as one is created. */
   get inUse(): AbortSignal {
     return this.#inUse.signal;
   }

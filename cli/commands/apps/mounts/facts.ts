@@ -105,7 +105,10 @@ function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMou
   return service.replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
 }
 
-/** Inspects a local path for an in-place deployment. All `mounts` must have the same source path. */
+/**
+ * Examines a local path that services mount: its resolved location, its type, and whether it is small enough
+ * to be sent as a copy. All `mounts` must have this path as their source.
+ */
 function inspect(
   mounts: readonly PathMount[],
   mounting: Mounting & { excluded: readonly string[] },
