@@ -21,8 +21,8 @@ export interface MetricsOptions {
    */
   pid?: number;
   /**
-   * The container's OCI runtime. If it is runc or crun and `pid` is given too, no call to containerd is
-   * needed.
+   * The container's OCI runtime, if the caller knows it. Passing runc or crun here, together with `pid`,
+   * avoids all calls to containerd.
    */
   runtime?: string;
 }

@@ -422,8 +422,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Returns the incoming moves from these nodes whose outcome is still unknown; see {@linkcode
-   * undecidedMoves}.
+   * Returns the moves of workloads from the given nodes to this node whose outcome is still unknown; see
+   * {@linkcode undecidedMoves}.
    */
   undecidedMoves(nodeIds: readonly string[], signal: AbortSignal): Promise<IncomingMove[]> {
     return undecidedMoves(this.#context, { nodeIds, signal });

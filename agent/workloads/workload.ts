@@ -299,8 +299,8 @@ export class Workload {
   }
 
   /**
-   * Replaces the request with one whose mounts have different sources. `mounts` are the parsed mounts of the
-   * new request.
+   * Replaces the workload's spawn request with one whose mounts have different sources. `mounts` are the
+   * parsed mounts of the new request.
    */
   changeSources(request: VmSpawnRequest, mounts: WorkloadSpec["mounts"]): void {
     this.spec = { ...this.spec, mounts };

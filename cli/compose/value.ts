@@ -15,7 +15,7 @@ interface Origin {
   /** Line of the key or list item in the file, starting at 1. */
   line: number;
   column: number;
-  /** Path of keys from the root of the file, such as `services.web.ports`. */
+  /** The keys that lead to this value from the root of the Compose file, such as `services.web.ports`. */
   path: string;
   /** Merge tag of the value: `!override` replaces the value from an earlier file, `!reset` removes it. */
   tag?: "reset" | "override";

@@ -295,7 +295,9 @@ export class Queries {
     }
   }
 
-  /** Handles a response. The reader must be positioned after the type byte. */
+  /**
+   * Handles another node's response to a query. The reader must be positioned after the message's type byte.
+   */
   receiveResponse(reader: MsgpackReader): void {
     const response = codec.decodeQueryResponse(reader);
     this.#options.counters.queryAnswers++;

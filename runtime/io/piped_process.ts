@@ -211,7 +211,7 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
     this.#wakeProducers();
   }
 
-  /** Drops queued data and ends the queue. */
+  /** Drops the queued output chunks, and closes the queue. */
   discard(): void {
     this.#chunks.length = 0;
     this.#bytes = 0;

@@ -231,7 +231,7 @@ export class FileSystem {
     if (wanted !== reserved) await Deno.writeTextFile(setting, String(wanted));
   }
 
-  /** Returns the free and total space and inodes; undefined without a mount. */
+  /** Returns the file system's free and total space and inodes; undefined if it is not mounted. */
   async level(): Promise<DiskLevel | undefined> {
     return this.isMounted ? await diskLevelOf(this.#root) : undefined;
   }

@@ -29,7 +29,7 @@ export interface IsolatedContainer extends VethLink, LimitedContainer {
   rules?: NetworkRules;
 }
 
-/** Ports that are open or closed to all containers. */
+/** The ports and networks that all containers of this node may or may not reach. */
 export interface HostAccess {
   /** TCP ports of this host that are open to containers: the ports of the proxy. */
   openPorts: readonly number[];

@@ -39,7 +39,7 @@ export const APPARMOR_PROFILE = `profile ${PROFILE_NAME} flags=(attach_disconnec
 export interface AppArmorOptions {
   /** File that begins with Y if AppArmor is enabled. Kernels without AppArmor do not have this file. */
   enabledFile?: string;
-  /** File with the loaded profiles, one `name (mode)` per line. */
+  /** File that lists the loaded AppArmor profiles, one `name (mode)` per line. */
   profilesFile?: string;
   run?: RunCommand;
 }

@@ -86,7 +86,7 @@ async function walk(
   return { kind: "directory", dirs: walked[walked.length - 1] };
 }
 
-/** A directory of one layer. */
+/** A directory in one layer of a container's root file system. */
 interface Directory {
   layer: string;
   /** Path of the directory relative to the layer; empty for the layer's root. */

@@ -131,7 +131,10 @@ export class LiveCopy implements StagedCopy {
     await this.catchUp(signal);
   }
 
-  /** Copies all files, and syncs them to disk so that {@linkcode finish} has less to sync. */
+  /**
+   * Makes the first copy of all files while the source directory is still in use. Syncs the copies to disk,
+   * so that {@linkcode finish} has less to sync.
+   */
   async begin(signal: AbortSignal): Promise<void> {
     await this.#copyWhileWritten(signal);
     await this.#syncTarget(signal);

@@ -142,7 +142,10 @@ export function needsSetuidGuard(
     allowedDirectory({ path, access: "suid" }, allowed) === undefined;
 }
 
-/** Throws {@linkcode setuidRefusal} if a container with these resolved mounts would be refused at its start. */
+/**
+ * Throws the error of {@linkcode setuidRefusal} if a container could create effective setuid files on the
+ * host through one of these mounts. `obstacle` says why a seccomp filter cannot prevent that.
+ */
 function checkSetuid(
   mounts: readonly Source[],
   options: { allowed: readonly AllowedPath[]; obstacle: FilterBlocker },

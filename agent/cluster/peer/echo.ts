@@ -21,7 +21,7 @@ export const ECHO = 0x45;
 export const FULL_SIZES: readonly number[] = [1_420, 1_500];
 /** Sizes of the echo test's messages that are small enough to pass any network link, in bytes. */
 export const SMALL_SIZES: readonly number[] = [1];
-/** Maximum amount of data that is echoed on one connection, in bytes. */
+/** Maximum number of bytes that an agent echoes back on one test connection. */
 export const MAX_ECHO_BYTES = 3_000;
 /**
  * Timeout after which either side closes an echo connection, in milliseconds. It is long enough for the

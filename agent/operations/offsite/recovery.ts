@@ -57,7 +57,7 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
 export interface RecoverOptions {
   /** Selects the newest backup at or before this time, in milliseconds since the Unix epoch. */
   atMs?: number;
-  /** If set, nothing is written to the target, either during the recovery or by later backups. */
+  /** If set, nothing is written to the offsite repository, either during the recovery or by later backups. */
   isReadOnly: boolean;
   client?: Principal;
   onStep: (step: string) => void;

@@ -15,7 +15,7 @@ export interface Accepting {
   ended: Promise<void>;
 }
 
-/** An accepted connection. */
+/** A client connection that the proxy has accepted. */
 export interface Connection {
   readonly isIdle: boolean;
   run(): Promise<void>;

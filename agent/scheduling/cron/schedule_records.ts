@@ -75,7 +75,7 @@ export class ScheduleRecords {
       createdBy,
       request,
     });
-    // The record is encrypted, because environment variables can contain secrets.
+    // Encrypt the schedule's record, because the workload's environment variables in it can contain secrets.
     const options = { isSecret: true, replaces: NO_VERSION };
     await this.#records.put(`${PREFIX}${id}`, toBinary(ScheduleRecordSchema, record), options);
   }

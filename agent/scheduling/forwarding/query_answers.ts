@@ -156,7 +156,10 @@ export class QueryAnswers {
     return encodeClusterMessage(ClusterEvent.STOP, NodeSchema, node);
   }
 
-  /** Runs `work` for a query, and records the result in the audit log. The recorded sender is not authenticated. */
+  /**
+   * Runs `work` on behalf of a gossip query, and records the result in the audit log. The entry names the
+   * query's sender, which is not authenticated.
+   */
   async #recorded<T>(
     { sourceNode }: Query,
     change: { call: string; object: string },

@@ -758,7 +758,7 @@ function healthRequest(
 export type SecurityOpt =
   | { kind: "no-new-privileges"; value: boolean }
   | { kind: "systempaths"; value: "unconfined" }
-  /** `unconfined`, or the path of a profile. */
+  /** `value` is `unconfined`, or the path of a seccomp profile. */
   | { kind: "seccomp"; value: string }
   /** `unconfined`, or the name of a profile. */
   | { kind: "apparmor"; value: string };

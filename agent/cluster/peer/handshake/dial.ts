@@ -28,7 +28,7 @@ export interface PeerAddress {
   /** IP address. */
   host: string;
   port: number;
-  /** Fingerprint of the node's certificate, from its gossip tag `fp`. */
+  /** Expected fingerprint of the node's TLS certificate, which the node announces in its gossip tag `fp`. */
   fingerprint: string;
 }
 

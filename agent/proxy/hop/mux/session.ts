@@ -108,7 +108,10 @@ export class MuxSession implements StreamCarrier, Watched {
     return this.#writer.isQuiet;
   }
 
-  /** Whether a new stream may be opened and the peer is likely to respond. */
+  /**
+   * Whether a new stream may be opened in this session, and the other node's proxy is likely to respond to
+   * it.
+   */
   get isOpen(): boolean {
     return !this.failure && !this.isGoingAway && this.#streams.size < MAX_STREAMS && !this.isSuspect;
   }

@@ -195,7 +195,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
   const isWaiting = (name: string) =>
     isIntact(name) && !replicas.get(name)?.some(({ id }) => instances.has(id));
   const names = new Set(kept.map(({ release }) => release.service!.name));
-  // The iteration of a set also visits the items that are added during it.
+  // This loop adds services to `names`, and then visits the added ones too.
   for (const name of names) {
     const own = after.get(name);
     for (const old of before.values()) if (joinedService(old.template!) === name) names.add(old.name);

@@ -63,7 +63,10 @@ export class AppInventory {
     this.#options = options;
   }
 
-  /** Returns the whole inventory. It reads the current revisions of all applications, to find the other users of volumes and secrets. */
+  /**
+   * Returns an application's inventory: its volumes, secrets, schedules and other resources. Reads the
+   * current revisions of all applications, to find the other users of the volumes and secrets.
+   */
   of(application: string): Inventory {
     const { store, secrets, backupRecords, volumeRecords, nodeId, nodeName } = this.#options;
     const { externalVolumes } = claimsOf(application, this.#options);

@@ -19,8 +19,8 @@ export class RequiredSpace {
   constructor(private readonly api: Api) {}
 
   /**
-   * Adds volumes planned for a node. Throws the agent's error if that node, or the nodes for the mirrors,
-   * lack the space for all volumes added so far.
+   * Adds `volumes` to the new volumes that are planned for `node`. Throws the agent's error if that node, or
+   * the nodes for the mirrors, lack the space for all volumes added so far.
    */
   async require(
     node: string,

@@ -37,7 +37,8 @@ interface Service {
   key: string;
   availability: Availability;
   /**
-   * Ids of the service's workloads. Includes workloads that no longer exist but are still listed in `served`.
+   * Ids of the service's workloads. Includes workloads that no longer exist but were the last to serve its
+   * requests (see `served`).
    */
   ids: readonly string[];
   /**
