@@ -302,7 +302,10 @@ export class ByteBudget {
     this.#left = limit;
   }
 
-  /** Reserves `bytes`. Throws {@linkcode BudgetError} if the budget is exhausted. */
+  /**
+   * Reserves `bytes` of the limit on received data that all open gossip streams share. Throws {@linkcode
+   * BudgetError} if that would exceed the limit.
+   */
   take(bytes: number): void {
     this.#left -= bytes;
     if (this.#left >= 0) return;

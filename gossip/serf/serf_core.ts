@@ -276,8 +276,8 @@ export class SerfCore {
   }
 
   /**
-   * Contacts members a few times in the next seconds, instead of waiting for the next reconnect interval; see
-   * {@linkcode Reconnector.hurry}.
+   * Contacts other members a few times in the next seconds, without waiting for the next periodic attempt to
+   * reconnect; see {@linkcode Reconnector.hurry}.
    */
   reconnect(nowMs: number): void {
     this.memberlist.tick(nowMs);
@@ -372,7 +372,10 @@ export class SerfCore {
     return Array.from(this.members.values(), (member) => member.snapshot());
   }
 
-  /** Broadcasts a join intent with a higher Lamport time than any known leave intent about this node. */
+  /**
+   * Broadcasts Serf's announcement that this node has joined (a join intent). Its Lamport time is higher than
+   * that of any known announcement that this node is leaving.
+   */
   #announce(): void {
     if (this.#state !== "alive") return;
     const intent = { ltime: this.members.clock.time, node: this.memberlist.self.name };

@@ -193,7 +193,7 @@ const ABSENT: readonly RuntimeError["code"][] = ["not-found", "invalid", "failed
 /** Image for which {@linkcode findSignatures} searches signatures. */
 export interface SignedImage {
   reference: Reference;
-  /** Digest of the index or manifest. */
+  /** Digest of the image's index or manifest. */
   digest: string;
 }
 

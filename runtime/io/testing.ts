@@ -136,7 +136,7 @@ export class IoBench implements AsyncDisposable {
   }
 }
 
-/** Output and exit code of a session. */
+/** Output and exit code of a process that ran in a container. */
 export interface Result {
   stdout: string;
   stderr: string;

@@ -26,7 +26,7 @@ export class KeyedLock {
     return this.#queues.has(key);
   }
 
-  /** Resolves once no operation is running or queued. */
+  /** Resolves once no operation holds or waits for the lock of any key. */
   async idle(): Promise<void> {
     while (this.#queues.size > 0) await Promise.all(Array.from(this.#queues.values(), ({ tail }) => tail));
   }

@@ -184,7 +184,10 @@ export class CheckSchedule {
     this.#dueMs = nowMs + intervalMs;
   }
 
-  /** Schedules an early check. Call it when a program has changed the firewall rules. */
+  /**
+   * Schedules an early check of the host's network configuration. Call it when a program has changed the
+   * firewall rules.
+   */
   changed(nowMs: number): void {
     this.#dueMs = Math.min(this.#dueMs, Math.max(nowMs, this.#restoredMs + this.#pauseMs));
   }

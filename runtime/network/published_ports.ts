@@ -355,8 +355,8 @@ export class PortForwarding {
    */
   async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
     const { run, interfaces } = this.options;
-    // Skip the former target containers on this node. Their conntrack entries are deleted anyway when such a
-    // container is removed.
+    // Of the containers to which ports are no longer forwarded, handle only those on other nodes. A local
+    // container's conntrack entries are deleted anyway when the container is removed.
     const remote = former.difference(interfaces());
     if (remote.size === 0) return;
     const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");

@@ -44,7 +44,7 @@ export class SourceDisks {
     return readMountTable().some((mount) => mount.path === mountPoint) ? undefined : mountPoint;
   }
 
-  /** Returns the stored mount points by host path. */
+  /** Reads the file that maps each host path to the mount point of the file system on which the path was. */
   async #read(): Promise<Record<string, string>> {
     return JSON.parse(await readIfExists(this.#file) ?? "{}");
   }

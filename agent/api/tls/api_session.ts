@@ -13,7 +13,7 @@ import {
   requestOver,
 } from "../../../runtime/http2_link.ts";
 
-/** Timeout for connecting, milliseconds. */
+/** Timeout for connecting to an agent's API, in milliseconds. */
 const CONNECT_MS = 15_000;
 
 export interface ApiSessionOptions extends Http2LinkOptions {

@@ -66,7 +66,10 @@ export class RecordSync implements Disposable {
   readonly #plan: SyncPlan;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isStarted = false;
-  /** Counters of all transfers, failed transfers, accepted records and refused records. */
+  /**
+   * Counts how often this node has fetched records from other members, how often that failed, and how many
+   * records it accepted and refused.
+   */
   readonly counters = { pulls: 0, failed: 0, taken: 0, refused: 0 };
   #hasCompared = false;
 

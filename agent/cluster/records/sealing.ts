@@ -22,7 +22,7 @@ export interface SealingKey {
 
 /** Keys that all members share, for the encryption of secret values and of records in gossip. */
 export interface SealingKeys {
-  /** Returns the key for new records. */
+  /** Returns the key with which new records are encrypted. */
   current(): SealingKey;
   /** Returns a key by its id; undefined if this node does not have it. */
   find(id: string): SealingKey | undefined;

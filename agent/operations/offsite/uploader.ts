@@ -366,8 +366,9 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Copies snapshots with one restic process, because each process must first load the target's index. Stops at a volume that misses the
-   * deadline, and returns that volume. A later call skips the snapshots that have arrived.
+   * Copies the volumes' snapshots to the offsite repository. Uses a single restic process, because each
+   * process must first load that repository's index. Stops at a volume that misses the upload deadline, and
+   * returns that volume. A later call skips the snapshots that were already copied.
    */
   async #copyUntilSlow(
     volumes: readonly SavedVolume[],

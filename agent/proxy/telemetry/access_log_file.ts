@@ -36,7 +36,7 @@ export class AccessLogFile implements AsyncDisposable {
     this.#writing ??= this.#drain();
   }
 
-  /** Resolves once all pending lines are written. */
+  /** Resolves once all queued lines are written to the access log. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#writing;
   }

@@ -105,7 +105,7 @@ export class Exchange {
   #sink?: ConnectionSink;
   /** Set if the client has disconnected or sent an invalid body, which ends the exchange. */
   #clientError?: unknown;
-  /** Set if the current attempt has timed out. */
+  /** The error for the client if the current attempt to forward the request has timed out. */
   #timeout?: HttpError;
   /**
    * Whether the upstream's node became unreachable, or the route moved to another node, during the current

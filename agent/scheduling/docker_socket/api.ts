@@ -45,7 +45,10 @@ export interface DockerApiOptions {
    * when that permission is withdrawn.
    */
   isGranted(): boolean;
-  /** Called for each rejected request that would have changed something. */
+  /**
+   * Called for each request to the read-only Docker API that is rejected because it would have changed
+   * something.
+   */
   onWrite(): void;
   readLogs(container: Container, query: LogQuery): AsyncIterable<LogEvent>;
   measure(workloadId: string | undefined, signal: AbortSignal): Promise<Sample>;

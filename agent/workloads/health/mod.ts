@@ -167,7 +167,7 @@ class HealthWatch implements AsyncDisposable {
   #check?: AbortController;
   /** Held while a health check runs, and by {@linkcode hold}. */
   readonly #checking = new Mutex();
-  /** The promise of the most recent check. */
+  /** The promise of the workload's most recent health check. */
   #running?: Promise<void>;
 
   constructor(

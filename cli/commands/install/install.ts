@@ -232,8 +232,8 @@ export async function uninstall(
 }
 
 /**
- * Whether Hypercore is installed as a Debian package. False when called from the package's own scripts, which
- * pass a different prefix.
+ * Whether Hypercore is installed as a Debian package. Always false for a prefix other than the default, which
+ * the package's own installation scripts pass.
  */
 export function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
   return prefix === DEFAULT_LAYOUT.prefix &&

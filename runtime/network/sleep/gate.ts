@@ -91,7 +91,10 @@ export interface GateOptions {
  */
 export class Gate implements SleepGate {
   state: GateState = { kind: "awake" };
-  /** The held packets with their deadlines, oldest first. */
+  /**
+   * The packets that are held back for a sleeping or unavailable workload, each with its deadline, oldest
+   * first.
+   */
   readonly #held = new Map<QueuedPacket, { timer: ReturnType<typeof setTimeout>; endMs: number }>();
   #wakingTimer?: ReturnType<typeof setTimeout>;
   #isProbing = false;

@@ -44,7 +44,10 @@ export interface TunnelPlan {
   /** IP address and UDP port that this node announces. */
   host: string;
   port: number;
-  /** Whether `host` is not an address of this machine. */
+  /**
+   * Whether this node is behind NAT: the IP address that it announces (`host`) is not an address of this
+   * machine.
+   */
   isBehindNat: boolean;
   /** This node's private WireGuard key, in base64. */
   privateKey: string;

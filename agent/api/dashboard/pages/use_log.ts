@@ -6,7 +6,7 @@ import { type LogLine, LogLines } from "./log_lines.ts";
 
 /** Number of past log lines that are fetched from each replica. */
 const TAIL = 500;
-/** Minimum interval between two renderings of new lines, milliseconds. */
+/** Minimum interval between two renderings of new log lines, in milliseconds. */
 const DRAW_MS = 200;
 /** Delay before reconnecting after a connection loss, in milliseconds. */
 const RETRY_MS = 1_000;

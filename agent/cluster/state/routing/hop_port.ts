@@ -51,7 +51,10 @@ export class HopPort implements Feature {
   readonly #updates = new SharedRuns(() => this.#update());
   /** The latest proxy certificate that each node has published, in PEM format, by node id. */
   readonly #certificates = new Map<string, string>();
-  /** The settings that the proxy last accepted; undefined after a failed update. */
+  /**
+   * The settings for connections between the nodes' proxies that the local proxy last accepted. Undefined
+   * after a failed update.
+   */
   #sent?: HopSettings;
   #lostAddress?: string;
   /** Port number; undefined until the port is open. */

@@ -208,9 +208,9 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
     for (const old of before.values()) {
-      // Decide whether the service `old` must keep its new version too, because its old version shared data
-      // with this service. Going back is unsafe if its new version no longer uses that data, or if this
-      // service may have migrated the data halfway.
+      // Decide whether the service `old` must stay at its new version together with this service, because the
+      // old version of `old` shared data with this service. Rolling `old` back is unsafe if its new version
+      // no longer uses that data, or if this service may have migrated the data halfway.
       const losesData = (sharesData(old) || sharesMounts([name, old.name], target.sharedData)) &&
         (!sharesData(after.get(old.name)) || (mayMigrate && isWaiting(old.name)));
       if (losesData || shareAddress(application, [own, old])) names.add(old.name);

@@ -203,9 +203,9 @@ export function abandon(current: Register): Register | undefined {
  */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
-    // Apply the update even if the volume's epoch has increased since the wait began, provided that no other
-    // node has been its primary. A mount or repair also increases the epoch, but only a takeover leaves
-    // another node's lease to wait for.
+    // The wait for the previous primary's lease may end even if the volume's epoch has increased since the
+    // wait began, provided that no other node has been the primary meanwhile. A mount or repair also
+    // increases the epoch, but only a takeover leaves another node's lease to wait for.
     const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&

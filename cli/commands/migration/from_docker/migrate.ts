@@ -75,8 +75,8 @@ export async function migrateFromDocker(
 async function execute(plans: readonly MigrationContext[], journal: CommandJournal): Promise<number> {
   await using execution = new Execution(plans, { journal, undo: undoMigration });
   const code = await execution.runOrRollBack(async (attempts) => {
-    // The resources in this stack are released after the rollouts, but before a rollback restarts Docker's
-    // containers.
+    // Cleanup that should wait until the migration's downtime is over. It runs after the rollouts have ended,
+    // but before a rollback restarts Docker's containers.
     await using afterDowntime = new AsyncDisposableStack();
     await prepareImagesAndData(execution, {
       afterLocking: () => noteDockerBlocks(attempts),

@@ -35,7 +35,9 @@ interface Case {
    * on the nodes that would reschedule the workload.
    */
   evidence?: Pick<Absence, "writes" | "isCutOff">;
-  /** Time of the workload's latest write to its mirrors since the agent's outage was detected. */
+  /**
+   * Time of the workload's latest write to its volumes' mirrors, since its node's agent was found to be down.
+   */
   writtenMs?: number;
   isReported?: boolean;
 }
