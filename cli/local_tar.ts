@@ -42,7 +42,10 @@ export async function extract(
 }
 
 export interface PackOptions {
-  /** Name in the archive; "." for the content of a directory. */
+  /**
+   * Name that the packed file or directory gets in the archive. With ".", a directory's content is at the top
+   * level of the archive.
+   */
   name: string;
   isDirectory: boolean;
   /** Whether files keep their owners; otherwise they belong to root. */

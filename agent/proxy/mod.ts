@@ -255,7 +255,10 @@ class Supervisor implements ReplaceableProxy {
     });
   }
 
-  /** Returns the ports that cannot be opened for relayed connections, with the reasons. Ports that are open already are skipped. */
+  /**
+   * Returns the published ports on which the proxy cannot listen to relay connections to workloads, each with
+   * the reason. Ports that are already open are skipped.
+   */
   async #relayFailures(ports: readonly RelayPort[]): Promise<PortFailure[]> {
     const open = portsOf(this.#relays);
     const added = ports.filter((port) => !open.has(portKey(port)));

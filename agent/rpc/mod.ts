@@ -34,7 +34,7 @@ export interface RecordSubject {
    * `app/NAME`.
    */
   subject: string;
-  /** What the record does. Never contains a secret. */
+  /** Describes, for the operator, what effect this record has on the cluster. Never contains a secret. */
   detail: string;
   /**
    * How to replace the secret in the record. Absent if the record has no secret, or if the secret is useless

@@ -103,6 +103,6 @@ function isFile(path: string): boolean {
   try {
     return Deno.statSync(path).isFile;
   } catch {
-    return false; // The directory is missing, or its volume is unavailable.
+    return false; // The file is missing or cannot be accessed, for example because it is in a volume that is unavailable.
   }
 }

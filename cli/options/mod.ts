@@ -287,7 +287,7 @@ function invalidArgument<T>(parse: () => T): T {
   }
 }
 
-/** The flags with which a user consents in advance. */
+/** The flags `--yes` and `--grant`, with which a user answers a command's confirmation prompt in advance. */
 export interface ConsentOptions {
   yes?: true;
   /**

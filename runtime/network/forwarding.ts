@@ -94,8 +94,8 @@ export class Forwarding {
   }
 
   /**
-   * Returns the rules that exist, once per duplicate, and the rules that are missing. Each rule begins with
-   * its chain's name.
+   * Returns which of the required iptables rules are present, and which are missing. A rule that exists
+   * several times is listed that many times. Each rule begins with its chain's name.
    */
   async #find(signal?: AbortSignal): Promise<{ present: string[]; missing: string[] }> {
     const [present, missing]: string[][] = [[], []];

@@ -277,7 +277,10 @@ async function resolveMount(
 }
 
 interface VolumeRequest extends MountRequest {
-  /** Set to which the names of newly created volumes are added; false if the volume must exist already. */
+  /**
+   * If missing volumes may be created: the set that collects the names of the created volumes. `false` if the
+   * volume must already exist.
+   */
   created: Set<string> | false;
 }
 

@@ -32,7 +32,7 @@ const OPEN_FLAGS = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBL
 export interface ChangedPlaces {
   /** Paths to sync recursively. They need not exist. */
   trees: readonly string[];
-  /** Directories to sync without their content. */
+  /** Directories to sync to disk non-recursively, that is, without the files inside them. */
   directories: readonly string[];
 }
 

@@ -119,8 +119,8 @@ export class AuditLog implements Audit, AsyncDisposable {
   }
 
   /**
-   * Trims a full log or queue. Returns the remaining lines, followed by one note for each caller whose
-   * entries were dropped.
+   * Shortens the audit log, or its write queue, when it is full. Returns the lines that are kept, plus one
+   * line for each API client whose entries were dropped, which says how many.
    */
   #trim(lines: readonly Line[], maxBytes: number): Line[] {
     const { kept, removed } = fairShare(lines, maxBytes * KEPT);

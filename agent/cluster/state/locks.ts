@@ -233,7 +233,7 @@ export class LockTable {
     return this.#entries.size;
   }
 
-  /** Acquires, renews or releases a lock. `nowMs` is monotonic time. */
+  /** Handles a node's request to acquire, renew or release a distributed lock. `nowMs` is monotonic time. */
   handle(nowMs: number, { key, token, holder, leaseMs, nodeId }: LockRequest): LockAnswer {
     let entry = this.#entries.get(key);
     if (entry !== undefined && entry.untilMs <= nowMs) entry = undefined;

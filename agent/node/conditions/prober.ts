@@ -37,7 +37,7 @@ export interface Probe {
    * this method is absent, the component is assumed to be busy.
    */
   isBusy?(): Promise<boolean>;
-  /** Restarts the component's helper process. */
+  /** Restarts the process behind the probed component, such as containerd. */
   restart?(): void;
 }
 

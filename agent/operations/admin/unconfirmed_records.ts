@@ -14,7 +14,7 @@ export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
 export interface UnconfirmedRecordsOptions {
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
   enrolled: Pick<EnrolledNodes, "everyone" | "revoked">;
-  /** Returns the record kinds that each feature has registered. */
+  /** Returns the descriptions of the kinds of cluster records, as registered by the agent's features. */
   recordKinds: () => readonly RecordKinds[];
 }
 

@@ -191,7 +191,10 @@ const MAX_SIZE_DIGITS = 12;
 export class ChunkScanner {
   /** Whether the last chunk, which has the size 0, was reached. Only trailers follow. */
   done = false;
-  /** Number of content bytes so far, without framing. */
+  /**
+   * Number of payload bytes of the chunked body that were parsed so far, not counting the chunks' size lines
+   * and delimiters.
+   */
   dataBytes = 0;
   #state: State = State.Size;
   #digits = 0;

@@ -57,8 +57,8 @@ export class MemberNames {
 }
 
 /**
- * Returns the containers of network members on this node. A container that is not running may have an empty
- * address.
+ * Returns this node's containers of the workloads that belong to private networks. A container that is not
+ * running may have an empty address.
  */
 export function localClients({ selfId, members }: Pick<DirectoryState, "selfId" | "members">): Client[] {
   return members.flatMap((member) =>

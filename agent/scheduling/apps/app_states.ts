@@ -134,7 +134,8 @@ export class AppStates {
   ): ServiceState {
     const template = service!.template!;
     const { instances } = observed;
-    // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
+    // Also read the volumes from the running replicas' spawn requests. These include the volumes that the
+    // image declares, which the service's template lacks (see `SlotVolumes`).
     const requests = replicaIds.map((id) => instances.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
     const primaries = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));

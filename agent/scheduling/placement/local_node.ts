@@ -80,8 +80,8 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   isReturning?: boolean;
   siblings?: SiblingLimit;
   /**
-   * The number of workloads that the placer assumed on this node. The start is rejected if there are more,
-   * because another node may then be a better choice.
+   * How many workloads this node was assumed to run when it was chosen for the new workload. If it has more
+   * by now, it rejects the start, because another node may be a better choice.
    */
   maxWorkloads?: number;
   /** In a move: whether the workload belongs to a stateful set. */

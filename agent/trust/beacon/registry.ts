@@ -248,7 +248,7 @@ export const MAX_REGISTRY_ANSWER_BYTES = 65_536;
 export interface RegistryClient {
   /** Checks whether the registry responds. */
   health(signal: AbortSignal): Promise<void>;
-  /** Registers this node; `registration` is JSON. */
+  /** Registers this node with the external registry. `registration` is the request's body, in JSON. */
   register(registration: string, signal: AbortSignal): Promise<void>;
 }
 

@@ -244,7 +244,10 @@ export function checkRequest(evaluation: Evaluation, options: { policy: Policy; 
   );
 }
 
-/** Formats a refusal: `policy "site" refuses it: rules.max_latency_ms: …; …`. */
+/**
+ * Formats the reasons for which a placement policy rejects a node, such as `policy "site" rejects it:
+ * rules.max_latency_ms: …; …`.
+ */
 export function refusalText(policy: Policy, reasons: readonly Violation[]): string {
   const texts = reasons.map(({ rule, reason }) => `${rule}: ${reason}`);
   return `policy "${policy.name}" rejects it: ${firstOf(texts)}`;

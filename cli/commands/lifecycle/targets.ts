@@ -21,7 +21,10 @@ export interface Selection {
   services: string[];
 }
 
-/** A service, or a whole application. */
+/**
+ * What a command's argument names: one service of an application or, if `service` is absent, the whole
+ * application.
+ */
 interface Part {
   application: string;
   service?: string;

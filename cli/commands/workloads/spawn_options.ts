@@ -760,7 +760,7 @@ export type SecurityOpt =
   | { kind: "systempaths"; value: "unconfined" }
   /** `value` is `unconfined`, or the path of a seccomp profile. */
   | { kind: "seccomp"; value: string }
-  /** `unconfined`, or the name of a profile. */
+  /** The value is `unconfined`, or the name of an AppArmor profile. */
   | { kind: "apparmor"; value: string };
 
 /** Parses a value of `--security-opt` as Docker does: `KEY=VALUE` or `KEY:VALUE`. */

@@ -69,8 +69,8 @@ export class QemuSnapshot implements Snapshot {
   }
 
   /**
-   * Does the slow part of taking the snapshot while the workload runs. No other snapshot may be using this
-   * snapshot's `slot` in the volume's daemon.
+   * Does the slow part of taking a snapshot while the workload still runs. No other snapshot may be using the
+   * same `slot`, the place in the volume's QEMU daemon at which a snapshot is attached.
    */
   async prepare(signal: AbortSignal): Promise<void> {
     await this.#step(async (signal) => {

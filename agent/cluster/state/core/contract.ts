@@ -71,7 +71,10 @@ export type ClusterEffect =
    * or not the probe succeeds.
    */
   | { kind: "probe-proxy" } & ProxyProbe
-  /** Logs that handling a message threw an error. Either the message is malformed, or the core has a bug. */
+  /**
+   * Logs an error that was thrown while a gossip message was handled. Either the message is malformed, or the
+   * code that handles it has a bug.
+   */
   | { kind: "message-refused"; name: string; error: unknown }
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }

@@ -49,7 +49,10 @@ export class AppMemory {
   #postponed = { now: new Set<string>(), before: new Set<string>() };
   #wakeMs = Infinity;
 
-  /** Number of stored observations, failures and running steps, which is proportional to the number of replicas. */
+  /**
+   * Number of entries that this object holds about the application: observations, failures and running
+   * rollout steps. It is proportional to the number of replicas.
+   */
   get size(): number {
     return this.#first.size + this.#failures.size + this.#busy.size;
   }

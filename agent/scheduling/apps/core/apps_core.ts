@@ -66,7 +66,8 @@ export interface AppsView {
 export interface AppEffect {
   application: string;
   /**
-   * Identifies the step. The controller passes it to {@linkcode AppsCore.done} when the step has finished.
+   * Identifies this rollout step. The application's controller passes this key to {@linkcode AppsCore.done}
+   * when the step has finished.
    */
   key: string;
   step: AppStep;

@@ -29,7 +29,10 @@ import { planSharedVolumes } from "./shared_volumes.ts";
 
 /** A deployment's plan for converting directories to managed directories. */
 export interface ManagedDirectoryPlan {
-  /** The directories to convert. Excludes directories that are already managed. */
+  /**
+   * The host directories that this deployment converts to managed directories. Those that are already managed
+   * are not listed.
+   */
   readonly folders: readonly CopiedDirectory[];
   /** Volumes to mount on the host so that other applications can share them; see shared_volumes.ts. */
   readonly sharedVolumes: readonly { readonly path: string; readonly volume: string }[];
