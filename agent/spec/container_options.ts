@@ -300,8 +300,8 @@ function parseSecurity(request: VmSpawnRequest): SecurityOptions {
   const need = userNamespaceNeed(options);
   if (need === undefined) return options;
   const danger = `the workload would run as the host's root and control the machine with ${need}`;
-  // containerd picks the shim by the last two parts of a dotted runtime name, so any such name may resolve to
-  // runc.
+  // Reject a runtime name with a dot. containerd picks the shim by the last two parts of such a name, so it
+  // may resolve to runc and run without a user namespace.
   if (runtime?.name.includes(".")) {
     throw invalid("runtime", runtime.name, `it may run without a user namespace, so ${danger}`);
   }

@@ -63,7 +63,7 @@ export interface EndedRun {
   endedAtMs: number;
 }
 
-/** Time of the next start, and the new number of failures. */
+/** When a workload is restarted next, and its updated number of consecutive failures. */
 export interface RestartPlan {
   failures: number;
   delayMs: number;

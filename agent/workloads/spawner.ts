@@ -255,7 +255,8 @@ async function createAndRoute(
   } catch (error) {
     if (error instanceof UndecidedMove) throw error;
     workload.record = record;
-    // The stop is queued behind this operation, so it must not be awaited here.
+    // Remove the workload in the background. The stop is queued behind this failed spawn, so awaiting it here
+    // would deadlock.
     context.background("cannot remove a workload whose spawn failed", id, () => {
       return stopWorkload(context, workload, { graceMs: 0 });
     });

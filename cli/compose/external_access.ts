@@ -169,6 +169,6 @@ export function realPath(path: string): string {
   try {
     return Deno.realPathSync(path);
   } catch {
-    return join(realPath(dirname(path)), basename(path)); // The error is reported later, when the path is opened.
+    return join(realPath(dirname(path)), basename(path)); // The path cannot be resolved, so resolve only its parent. Any error is reported later, when the path is opened.
   }
 }

@@ -88,7 +88,7 @@ export class SnapshotFile implements AsyncDisposable {
     return file;
   }
 
-  /** Queues an event for the next write. */
+  /** Queues a Serf event for the next write to the snapshot file. */
   event(event: SerfEvent): void {
     if (!this.#closed) this.#pending += this.#lines.event(event);
   }

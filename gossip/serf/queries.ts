@@ -475,7 +475,10 @@ class OpenQueries {
     for (const ltime of [...this.#open.keys()]) this.close(ltime);
   }
 
-  /** Handles an ack or response. Accepts at most one ack and one response per member. */
+  /**
+   * Handles a member's acknowledgement of, or response to, a Serf query that this node has sent. Accepts at
+   * most one of each per member.
+   */
   respond(response: QueryResponseMessage): void {
     const open = this.#open.get(response.ltime);
     if (open === undefined || open.id !== response.id) return;

@@ -119,8 +119,8 @@ export class WatchdogFence implements Fence {
   }
 
   /**
-   * Returns the watchdog's pid, and whether the watchdog runs the script of this build. Returns undefined if
-   * no watchdog is running.
+   * Returns the pid of the watchdog process, which kills workloads whose volume leases have expired, and
+   * whether it runs the script of this build. Returns undefined if no watchdog is running.
    */
   async #watchdog(): Promise<{ pid: number; isCurrent: boolean } | undefined> {
     const pid = Number(await readIfThere(`${this.#path}.pid`));

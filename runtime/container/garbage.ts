@@ -160,8 +160,8 @@ export class Leftovers implements AsyncDisposable {
   }
 
   /**
-   * Requests a garbage collection after an operation with an incomplete rollback. Resolves once the
-   * collection has ended. Never rejects.
+   * Requests a garbage collection of containers' leftover resources, after an operation could not be fully
+   * rolled back. Resolves once the collection has ended. Never rejects.
    */
   add(): Promise<void> {
     if (this.#closing.signal.aborted) return Promise.resolve();

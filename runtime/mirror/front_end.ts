@@ -399,8 +399,9 @@ export class FrontEnd {
   }
 
   /**
-   * Adds an overlay that stays empty. QEMU refuses to export a node through NBD while it has a writable FUSE
-   * export, but it can export an overlay of that node.
+   * Adds a qcow2 overlay, which stays empty, on top of the volume's QEMU block node. QEMU refuses to export a
+   * block node through NBD while that node has a writable FUSE export, but it can export an overlay of the
+   * node.
    */
   async #addOverlay(monitor: Monitor): Promise<void> {
     const file = { driver: "file", filename: `${this.daemon.dir}/overlay`, cache: { "no-flush": true } };

@@ -78,8 +78,8 @@ export class ChangeWatch implements Disposable {
   #fd: number;
 
   /**
-   * Starts watching. The caller must sync the file system afterwards, so that the next write to a
-   * memory-mapped page updates the file's times.
+   * Starts watching the directory `path` for changed files. The caller must sync the file system afterwards,
+   * so that the next write to a memory-mapped page updates the file's times.
    */
   constructor(path: string, { maxChanges = MAX_WATCHED_CHANGES } = {}) {
     const { fanotify_init, fanotify_mark } = libc;

@@ -64,7 +64,10 @@ export class Http1Connection implements Connection, Watched {
   #isWhole = false;
   #accept = "";
   #closed = false;
-  /** Whether a pending write to the upstream may still read from the source's buffer, which must then not be released. */
+  /**
+   * Whether a write of the request body to the upstream is pending. That write may still read from the client
+   * connection's input buffer, so the buffer must not be released.
+   */
   #isMoving = false;
   readonly #tally: RequestTally;
   /** Idle timeout of the current request and its response, milliseconds. */

@@ -8,9 +8,9 @@ const STEP_MS = 1_000;
 export interface ReplyTimeout {
   timeoutMs: number;
   /**
-   * Returns the total time that the called thread or process has waited for a CPU, in milliseconds. This time
-   * does not count towards the timeout. Restarting a thread or process that is only short of CPU would not
-   * help, and would add load.
+   * Returns the total time for which the thread or process that must reply has waited for a CPU, in
+   * milliseconds. This time does not count towards the timeout. Restarting a thread or process that is only
+   * short of CPU would not help, and would add load.
    */
   starvedMs?(): number;
 }

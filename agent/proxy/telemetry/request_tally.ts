@@ -19,7 +19,7 @@ export class RequestTally {
     private readonly client: ClientInfo,
   ) {}
 
-  /** Prepares for the next request. */
+  /** Clears the recorded status and byte count, for the next request. */
   reset(): void {
     this.status = this.#bytes = 0;
     this.request = undefined;

@@ -28,7 +28,8 @@ export async function* logFrames(
   { name, hasTerminal, hasTimestamps }: { name: string; hasTerminal: boolean; hasTimestamps: boolean },
 ): AsyncGenerator<Uint8Array> {
   for await (const event of events) {
-    // The name `shop/web.1` also selects the replicas of a service named "web.1", which may be unlisted.
+    // Skip the log lines of other containers. A request for the replica `shop/web.1` also selects the
+    // replicas of a service named "web.1", which the Docker API may not list.
     if (event.case !== "lines" || event.value.name !== name) continue;
     const { data = new Uint8Array(), writtenMs } = event.value;
     const prefix = Buffer.from(hasTimestamps ? `${timeOf(writtenMs)} ` : "");

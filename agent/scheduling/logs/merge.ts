@@ -64,7 +64,10 @@ export class FanIn<Item> implements Disposable {
     });
   }
 
-  /** Wakes the consumer from its current wait, or from the next one if it is not waiting. */
+  /**
+   * Makes the current call of `receive` stop waiting for items. If no call is waiting, the next one does not
+   * wait.
+   */
   wake(): void {
     this.#isWoken = true;
     this.#wake();

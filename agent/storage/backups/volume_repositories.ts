@@ -88,7 +88,7 @@ export class VolumeRepositories {
     const live = this.#liveNodes();
     const places = backupRecords.places(volume).filter(({ nodeId }) => live.has(nodeId));
     const found = await Promise.all(places.map(async (place) => {
-      // A node that does not respond must not prevent the use of the others.
+      // Ignore a node that does not respond, so that the backups on the other nodes can still be used.
       const catalogs = await repositoryNodes.catalogs(place.nodeId, { volume, signal }).catch(() => []);
       const catalog = catalogs.find(({ repository }) => repository === key.repository);
       return catalog === undefined ? [] : { place, catalog };

@@ -216,7 +216,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     this.#woken.abort();
     await this.#running;
     using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
-    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // give up after the timeout, because a reconciliation may hang on a stalled volume
+    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // Ignore the timeout and shut down anyway, because work on a managed directory may hang on a stalled volume.
   }
 
   async #run(): Promise<void> {

@@ -30,7 +30,7 @@ interface Differing {
 export class SyncPlan {
   readonly #random: Random;
   readonly #differing = new Map<string, Differing>();
-  /** Start times of the running transfers, by node id. */
+  /** Start times of the running transfers of records from other members, by the member's node id. */
   readonly #running = new Map<string, number>();
   /** Past digests of this node's records, the oldest first. */
   readonly #former = new Set<bigint>();

@@ -122,8 +122,8 @@ export type ClusterEffect =
    */
   | { kind: "relieve"; nodeId: string; workload: WorkloadState }
   /**
-   * Updates the records that store the spawn requests of this node's workloads. Has no result, because the
-   * effect is repeated periodically.
+   * An effect that updates the records in which the spawn requests of this node's workloads are stored. Its
+   * result is not reported back, because the effect is repeated periodically.
    */
   | { kind: "store-requests" } & RequestPlan
   /**

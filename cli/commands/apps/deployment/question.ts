@@ -5,7 +5,10 @@ import { formatLines, printable } from "../../../output/mod.ts";
 
 /** One section of the single confirmation prompt that a deployment shows. */
 export interface Paragraph {
-  /** The section's text, in complete lines. Lines that need consent begin with `!`. */
+  /**
+   * The text of this section of the confirmation prompt, in complete lines. Lines that need the user's
+   * consent begin with `!`.
+   */
   text: string;
   needsConsent: boolean;
   /** Sentences that apply to several items or projects. Each is printed only once, after all paragraphs. */

@@ -306,7 +306,10 @@ export class FailureDetector {
     return watch;
   }
 
-  /** Expects the next heartbeat within one interval after `sinceMs`. */
+  /**
+   * Resets the failure detector's timers for a monitored node, so that the node's next heartbeat is expected
+   * within one heartbeat interval after `sinceMs`.
+   */
   #expect(watch: Watch, sinceMs: number): void {
     const wasNext = watch.stepMs <= this.#nextMs;
     watch.sinceMs = sinceMs;
