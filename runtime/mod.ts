@@ -194,7 +194,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   );
   await io.start();
   const runtimeStateRoot = `${stateDir}/runtimes`;
-  // The catalog's files are in the data directory, because the state directory is ephemeral and may be mounted with `noexec`.
+  // Keep the files of the OCI runtime catalog in the data directory, because the state directory is ephemeral
+  // and may be mounted with `noexec`.
   const runtimes = new RuntimeCatalog({
     dir: `${dataDir}/runtimes`,
     stateRoot: runtimeStateRoot,

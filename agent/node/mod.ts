@@ -183,7 +183,7 @@ export async function startNode(
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
 
   // 3. Open the subsystems that need the cluster, in dependency order. Nothing is awaited here, because no
-  //    timer may fire before step 4 has connected them.
+  //    timer may fire until step 4 has connected these subsystems to each other.
   const trust = openTrust(node, { cluster, manager, localTrust, proofs });
   const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery, addresses, later });
   const local = { ...machine, localTrust, disk, manager };

@@ -556,7 +556,7 @@ export interface StaleRoute {
    * - `refused`: the other node does not accept this node as a member.
    */
   reason: "not-here" | "unreachable" | "refused";
-  /** Detail for the log. */
+  /** Details of why the request could not be delivered, for the log. */
   detail: string;
 }
 

@@ -42,7 +42,8 @@ export function addSpellings(command: CommandUnknownOpts): void {
     if (name === undefined) continue;
     option.description += `; also --${name}`;
     command.addOption(onlyFlag(new Option(option.required ? `--${name} <value>` : `--${name}`).hideHelp()));
-    // Commander sets an option by an event, but its types omit `emit`.
+    // Forward the alias's value to the original option. Commander sets an option by emitting an event, and
+    // the cast is needed because its types omit `emit`.
     command.on(
       `option:${name}`,
       (value) => (command as unknown as EventEmitter).emit(`option:${option.name()}`, value),

@@ -37,7 +37,9 @@ export interface Ping {
 /** Asks a node to ping the target on the sender's behalf. */
 export interface IndirectPing extends Ping {
   target: Uint8Array;
-  /** Gossip port of the target. If 0, the receiver uses its own gossip port number. */
+  /**
+   * Gossip port of the node to ping. If 0, the node that is asked to ping uses its own gossip port number.
+   */
   port: number;
   /** Whether to send a nack if the target does not respond. */
   nack: boolean;

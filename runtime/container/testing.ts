@@ -335,7 +335,7 @@ export async function testImages(client: ContainerdClient): Promise<Images> {
     for (const applet of APPLETS) await Deno.symlink("busybox", `${root}/bin/${applet}`);
     await client.snapshots.commit({ snapshotter, name: BASE_SNAPSHOT, key: "base", labels });
   } catch (error) {
-    // An earlier call has already created the snapshot.
+    // Ignore `already-exists`, which means that an earlier call has created the test image's snapshot.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
   }
   return {

@@ -145,7 +145,10 @@ export class ApiKey {
     return pinOf(createPrivateKey({ key, format: "der", type: "pkcs8" }));
   }
 
-  /** Calls `changed` whenever this or another node replaces the key. Returns a function that removes the listener. */
+  /**
+   * Calls `changed` whenever any node replaces the private key of the API's certificate. Returns a function
+   * that removes the listener.
+   */
   listen(changed: () => void): () => void {
     return this.#records.listen(KEY, ({ value }) => value && changed());
   }

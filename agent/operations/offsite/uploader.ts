@@ -191,8 +191,9 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Returns the staging repository for a target. Reuses the open repository while background work is using
-   * it, because opening it again would remove its temporary files and locks.
+   * Returns the local restic repository in which backups are staged before their upload to an offsite target.
+   * Reuses the open repository while background work is using it, because opening it again would remove its
+   * temporary files and locks.
    */
   async #openStaging(repository: TargetRepository): Promise<Staging> {
     if (!this.#staging?.isFor(repository.target)) {

@@ -25,7 +25,7 @@ export class TestRelay implements AsyncDisposable {
     return this.#pairs.size;
   }
 
-  /** Stops forwarding without closing any connection. */
+  /** Makes this test relay stop forwarding data, without closing any connection. */
   stall(): void {
     this.#flowing = Promise.withResolvers();
   }

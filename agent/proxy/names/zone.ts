@@ -63,8 +63,9 @@ export class Zone {
   }
 
   /**
-   * Returns the addresses of a lower-case name, or undefined if no member has the name. If the client itself
-   * has the name, the result includes the client's real address.
+   * Resolves a lower-case name in the private networks of the container that asks (`client`). Returns
+   * undefined if no container there has the name. If the asking container itself has the name, the result
+   * includes its real address.
    */
   addresses(client: Client, queried: string): string[] | undefined {
     for (const { name, network } of workloadNames(queried).flatMap(spellingsOf)) {

@@ -16,8 +16,8 @@ export class Claims<Claim, Result> {
   ) {}
 
   /**
-   * Returns the outcome of the competing claims to a lower-case name, as decided by the last call of
-   * {@linkcode settle}. Returns undefined if nobody has claimed the name.
+   * Returns what a lower-case host name routes to, as the last call of {@linkcode settle} has decided among
+   * the workloads and services that claim the name. Returns undefined if none has claimed it.
    */
   get(name: string): Result | undefined {
     return this.#results.get(name);

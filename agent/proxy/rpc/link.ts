@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type ReplyTimeout, setReplyTimeout } from "./reply_timeout.ts";
 
-/** Maximum length of an error message from the other side of the link, in characters. */
+/** Maximum length of an error message in the reply to an RPC call, in characters. */
 const MAX_ERROR_CHARS = 1_000;
 
 /** An RPC call message. A call without an id expects no reply. */
@@ -36,7 +36,7 @@ export interface Receiver {
   onEnd(reason: string): void;
 }
 
-/** Error for calls on a link that is closed. */
+/** Error for a call on an RPC link that is closed. */
 export class LinkClosed extends Error {}
 
 /**

@@ -99,7 +99,7 @@ export class Exchange {
   #failover?: Failover;
   /** Load of the replica that serves the request; absent if the request is not for a service, and after the end of the exchange. */
   #load?: Load;
-  /** Set while a connection is being opened. */
+  /** Aborts the attempt to connect to the upstream. Set only while a connection is being opened. */
   #connecting?: AbortController;
   /** Writer of the request body; absent if there is none. */
   #sink?: ConnectionSink;

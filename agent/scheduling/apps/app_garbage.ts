@@ -62,8 +62,8 @@ interface Evicted {
 
 interface Search {
   /**
-   * How many old revisions each application keeps, with one number for each attempt of the garbage collection
-   * to free space. The numbers are the first entries of {@linkcode SPARED}.
+   * How many old revisions each application may keep. Garbage collection makes one attempt to free space for
+   * each number in this list, which is a prefix of {@linkcode SPARED}.
    */
   passes: readonly number[];
   /** Name of the application that the caller has already locked, if any. */

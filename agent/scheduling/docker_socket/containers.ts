@@ -13,7 +13,7 @@ import { replicaName } from "../../spec/replica_name.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
 
-/** The part of a listed container that stays the same until the next deployment. */
+/** The properties of a container in the emulated Docker API that stay the same until the next deployment. */
 interface Description {
   /** 64 hexadecimal digits. The first 12 are the default host name of a replica, as in Docker. */
   id: string;

@@ -76,7 +76,10 @@ export class ContainerWatch {
   }
 }
 
-/** Returns the actions of the events that lead from one state of a container to the next. */
+/**
+ * Returns the actions of the Docker events, such as "start" or "die", that describe a container's change from
+ * `before` to `after`.
+ */
 function actionsOf(before: Container | undefined, after: Container | undefined): string[] {
   const wasRunning = before?.state === "running";
   const actions = before === undefined ? ["create"] : [];

@@ -96,7 +96,7 @@ async function* watched<T extends { data?: Uint8Array }>(
 const MIN_BLOB_BYTES = 64 << 10;
 
 export interface MissingBlobsOptions {
-  /** Reports whether the receiver has a blob. */
+  /** Reports whether the node that receives the image archive already has a blob. */
   has: (digest: string) => Promise<boolean>;
   signal: AbortSignal;
 }

@@ -23,8 +23,8 @@ export class RouterProbe implements Disposable {
   constructor(private readonly link: Link, readonly source: string) {}
 
   /**
-   * Sends a probe, and returns the result of the previous probe. Throws if the machine cannot read its routes
-   * or open a socket.
+   * Sends a probe to this machine's router, and returns whether the router has answered the previous probe.
+   * Throws if the machine cannot read its routes or open a socket.
    */
   probe(): RouterAnswer {
     const router = this.#findRouter();

@@ -5,7 +5,7 @@ const MARK = Uint8Array.of(0xf5, 0x48, 0x43, 0x52);
 const HEAD_BYTES = MARK.length + 8;
 
 export interface JournalContent {
-  /** Undamaged entries in order. */
+  /** The journal file's undamaged entries, in order. */
   entries: Uint8Array[];
   /** Number of damaged regions in the journal file, not counting one after the last undamaged entry. */
   damaged: number;

@@ -42,7 +42,10 @@ export class Lab {
   groups: string[][] = [];
   /** IP addresses to which all domains resolve. */
   addresses: string[] = ["192.0.2.1"];
-  /** HTTP response of all {@linkcode addresses}. If undefined, they refuse connections. */
+  /**
+   * The HTTP response that the simulated servers at {@linkcode addresses} send. If undefined, they refuse
+   * connections.
+   */
   response: string | undefined;
   /** The last HTTP request to one of the {@linkcode addresses}. */
   lastRequest = "";

@@ -53,8 +53,9 @@ export function keptIncidents(incidents: readonly StoredIncident[], nowMs: numbe
   // clock far ahead would delete all incidents as too old.
   const oldestMs = sorted.length > MAX_INCIDENTS ? Math.max(0, nowMs - MAX_HISTORY_AGE_MS) : 0;
   const ended = sorted.filter((each) => each.endedAtMs > oldestMs && !isHarmless(each));
-  // Divide the maximum number of stored incidents fairly among the applications. `fairShare` divides a byte
-  // budget among log lines, so pass each incident as an empty line, which counts as one byte.
+  // Limit the number of stored incidents, with a fair share for each application. This reuses `fairShare`,
+  // which divides a byte budget among log lines. Each incident is passed as an empty line, which counts as
+  // one byte.
   const lines = ended.map((incident) => ({
     incident,
     party: incident.subject === incident.name ? incident.name : "",

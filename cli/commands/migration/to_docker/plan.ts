@@ -171,7 +171,8 @@ async function planProject(
   // Also look up the volumes that the Compose files mount. If version 0.4.0 removed the application, the list
   // of its volumes can lack one that has a custom name.
   const mounted = await selectedVolumes({ names: [...names, ...ofPaths], slots }, api);
-  // Include the application's other volumes only if this machine has Docker to receive them.
+  // Also migrate the volumes that the application owns but does not mount, but only if this machine has
+  // Docker to receive them.
   const owned = DockerEngine.find(io) === undefined ? [] : inventory.filter(({ isOwned }) => isOwned);
   const wanted = new Set([...mounted, ...owned].map(({ name }) => name))
     .difference(new Set([...taken, ...returnedByOthers(selected)]));

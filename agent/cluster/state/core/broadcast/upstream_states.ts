@@ -295,8 +295,8 @@ export class FragmentAssembler {
   }
 
   /**
-   * Adds a fragment. Returns the node's state if the broadcast is complete, undefined if fragments are missing, or an Error if the
-   * fragment is rejected.
+   * Adds a fragment of a node's state broadcast. Returns the node's state if all fragments have arrived,
+   * undefined if some are missing, or an Error if the fragment is rejected.
    */
   take({ name, uuid, kind, state }: Fragment, nowMs: number): NodeStateResponse | Error | undefined {
     this.#expire(name, nowMs);
