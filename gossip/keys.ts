@@ -61,7 +61,7 @@ export async function rotateKey(
 
 /** Result of an operation on the gossip keys of all members: install, use, remove or list. */
 export interface KeyResult {
-  /** Whether every alive member succeeded. */
+  /** Whether the key operation succeeded on every alive member. */
   ok: boolean;
   /** Number of members that were alive when the operation on the gossip keys started. */
   members: number;

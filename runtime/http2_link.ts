@@ -92,7 +92,7 @@ export class Http2Link {
     return !this.#isRetired && !this.#session.closed && !this.#session.destroyed;
   }
 
-  /** Whether calls are in flight. */
+  /** Whether any calls are in progress on this HTTP/2 connection. */
   get isBusy(): boolean {
     return this.#streams.size > 0 && !this.#session.destroyed;
   }

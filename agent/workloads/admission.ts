@@ -77,7 +77,7 @@ export class AdmissionLedger {
     return this.node.addressSupply?.() ?? { max: MAX_WORKLOADS, remedy: REMEDIES.workloads };
   }
 
-  /** Sum of all allocations. */
+  /** Sum of the resources that are reserved for this node's workloads. */
   get usage(): Usage {
     return usageOf(this.#allocations.values());
   }

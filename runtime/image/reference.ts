@@ -131,7 +131,8 @@ export function parseRegistry(text: string): string {
     const { registry, repository } = parseReference(`${host}/any/image`);
     if (repository === "any/image") return registry;
   } catch {
-    // Ignore the parser's error, because it speaks of an image. The error below speaks of the registry.
+    // Discard the parser's error, which is worded for image references. The error thrown below is worded for
+    // registries.
   }
   throw new RuntimeError(
     "invalid",

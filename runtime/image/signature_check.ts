@@ -243,7 +243,10 @@ class Search {
     this.#signal = signal;
   }
 
-  /** Fetches a page of referrers. Returns the digests of the referrers that may be signatures. */
+  /**
+   * Fetches one page of an image's referrers, the artifacts in the registry that refer to the image. Returns
+   * the digests of those that may be signatures.
+   */
   async referrers(
     fetch: () => Promise<FetchedManifest>,
   ): Promise<{ digests: string[]; nextPage?: string }> {

@@ -382,8 +382,8 @@ export class LogTimes {
   async add(mark: LogMark, base: number): Promise<void> {
     const { last, count } = this.#state ??= await this.#open();
     if (mark.offset === last.offset) return;
-    // An offset lower than the last recorded one means that another program has truncated the log. The
-    // recorded positions (marks) are then invalid.
+    // If the new offset is lower than the last recorded one, another program has truncated the log. The
+    // recorded times of earlier offsets are then invalid, so delete them.
     if (mark.offset < last.offset) await this.clear();
     if (count >= MAX_LOG_MARKS) await this.#thin(base);
     await Deno.writeFile(this.path, encode([mark]), { append: true, mode: 0o600 });

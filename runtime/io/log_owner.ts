@@ -20,7 +20,10 @@ export interface LogOwner {
 
 export const NO_OWNER: LogOwner = { name: "", applicationId: "" };
 
-/** Matches a formatted log owner. The length limits leave enough space for the other parts of a file name. */
+/**
+ * Matches the part of a log's file name that says which replica or workload the log belongs to, such as
+ * `shop+web.1@0123456789ab`. The length limits leave enough space for the other parts of the file name.
+ */
 const OWNER = /^((?:[a-z0-9][a-z0-9-]{0,62}\+)?[A-Za-z0-9][A-Za-z0-9_.-]{0,68})(?:@([0-9a-f]{1,12}))?$/;
 
 /**

@@ -140,7 +140,10 @@ export interface SpecContext {
   architecture: Architecture;
   cgroup: CgroupInfo;
   containerdNamespace: string;
-  /** Result of `resolveUser` for `ImageProcess.user`. */
+  /**
+   * User and group ids of the container's process, as `resolveUser` has resolved them from
+   * `ImageProcess.user`.
+   */
   user: SpecUser;
   netnsPath: string;
   /** Hard limit of open files per process. */

@@ -458,7 +458,7 @@ class Entries {
     this.#data = data;
   }
 
-  /** Bytes that were read, but not returned yet. */
+  /** Bytes that have been read from the stream, but not yet returned as an entry of the file list. */
   get rest(): Uint8Array {
     return this.#buffer;
   }

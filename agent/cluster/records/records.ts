@@ -589,7 +589,7 @@ export interface LoadedTable {
   fileBytes: number | undefined;
   /** Total size of the entries in the record file that later entries have superseded, in bytes. */
   outdatedBytes: number;
-  /** Whether the file has damaged or incomplete entries. */
+  /** Whether the file that stores the cluster's records has damaged or incomplete entries. */
   isDamaged: boolean;
 }
 

@@ -123,8 +123,8 @@ export class UnconfirmedRecords {
 }
 
 /**
- * Returns the items with the given subjects, or all items if `subjects` is empty. Throws `not-found` for an
- * unknown subject.
+ * Returns the unconfirmed records that the operator has named in `subjects`, or all of them if `subjects` is
+ * empty. Throws `not-found` for an unknown subject.
  */
 function choose(
   found: readonly Found[],

@@ -78,7 +78,7 @@ export class LineFile implements AsyncDisposable {
 
   #inTurn<T>(work: () => Promise<T>): Promise<T> {
     const result = this.#last.then(work);
-    this.#last = result.catch(() => {}); // the caller gets the error
+    this.#last = result.catch(() => {}); // Ignore the error here, so that later work still runs. The caller gets the error through `result`.
     return result;
   }
 

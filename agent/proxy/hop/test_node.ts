@@ -60,7 +60,7 @@ export class TestNode implements AsyncDisposable {
     readonly identity: HopSettings,
     /** Host port of the workloads. */
     readonly port: number,
-    /** Stale routes that the proxy reported. */
+    /** The outdated routes that this test node's proxy has reported through `onStale`. */
     readonly stale: readonly StaleRoute[],
   ) {}
 

@@ -1,6 +1,6 @@
 /**
- * Maps names to routing results. Several parties can claim the same name. The cost of a change depends only
- * on the number of claims to that name.
+ * Resolves competing claims to names in the proxy's routing table: computes one result per name from all
+ * claims to that name. The cost of a change depends only on the number of claims to the changed name.
  */
 export class Claims<Claim, Result> {
   readonly #claims = new Map<string, Claim[]>();

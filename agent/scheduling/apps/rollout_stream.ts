@@ -22,7 +22,7 @@ import { desiredReplicas } from "./core/situation.ts";
 import { observe, problemsOf } from "./core/problems.ts";
 import type { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 
-/** Message of the stream that reports the progress of a change to the client. */
+/** A message in the stream that reports a rollout's progress to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
 
 /**

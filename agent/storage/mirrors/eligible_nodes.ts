@@ -66,7 +66,7 @@ interface Answer {
  */
 export interface MirroredGroup {
   readonly key: string;
-  /** The spawn requests of the group's workloads, each with `workloadId` set. */
+  /** The spawn requests of the workloads that share the mirrored volumes, each with `workloadId` set. */
   members: readonly VmSpawnRequest[];
   /** Ids of the nodes that have, or are getting, a mirror of the group's volumes. */
   nodeIds: readonly string[];

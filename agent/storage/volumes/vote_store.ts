@@ -5,7 +5,10 @@ import { journalBytes, readJournal } from "../../cluster/records/core/journal.ts
 import type { RecordDisk } from "../../cluster/records/record_file.ts";
 import { nextVote, recoveredVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";
 
-/** Minimum number of entries that are appended to the file before it is compacted. */
+/**
+ * Minimum number of entries that are appended to the journal file of Paxos votes before that file is
+ * compacted.
+ */
 const REWRITE_ENTRIES = 1_024;
 
 /** A vote, and the time of its last change in milliseconds since the epoch. */

@@ -317,7 +317,10 @@ export function compact(
   return [lines[0], entryLine(signBody(body, identity)), ...lines.slice(keepFrom)];
 }
 
-/** Returns the index of the first line to keep, so that the kept lines fit into `keptBytes`. Always keeps the last line. */
+/**
+ * Returns the index of the first line to keep when a proof log is compacted, so that the kept lines fit into
+ * `keptBytes`. Always keeps the last line.
+ */
 function firstKept(lines: readonly string[], options: { from: number; keptBytes: number }): number {
   let bytes = 0;
   for (let i = lines.length - 1; i > options.from; i--) {

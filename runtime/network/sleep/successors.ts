@@ -18,9 +18,9 @@ export class NewContainerTracker {
   #untilMs: ReadonlyMap<string, number> = new Map();
 
   /**
-   * Updates the tracker with the current state of all services. Returns the addresses of the containers that
-   * have just replaced an unavailable one. Each has the time until which connections wait for the container
-   * to listen, on the clock of `nowMs`.
+   * Takes the current state of all services, and returns the addresses of the containers that have just
+   * replaced an unavailable one. Each address maps to the time until which connections wait for that
+   * container to listen, on the clock of `nowMs`.
    */
   update(services: readonly ServiceRun[], nowMs: number): Map<string, number> {
     const untilMs = new Map<string, number>();

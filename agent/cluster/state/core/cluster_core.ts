@@ -285,7 +285,10 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#proxies.probed(probe, isOpen));
   }
 
-  /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
+  /**
+   * Handles one node's published state, received from the node `from` in response to this node's request for
+   * the states of all nodes (the effect `fetch-all`).
+   */
   learned(nowMs: number, update: StateUpdate, from: string): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#sync.learned(update, from);

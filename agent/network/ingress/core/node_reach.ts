@@ -22,7 +22,7 @@ export interface PathView {
  * number of probes does not grow with the cluster.
  */
 export class NodeReach {
-  /** For each node id, the number of consecutive rounds in which the node did not respond. */
+  /** For each node id, the number of consecutive reachability probes that the node has not answered. */
   #misses = new Map<string, number>();
   #dueMs = -Infinity;
   #turn = 0;

@@ -182,7 +182,10 @@ export class MuxStream implements Conn {
     this.#fail(error);
   }
 
-  /** Whether both sides have closed their sending halves. */
+  /**
+   * Whether the stream is finished in both directions: each side has closed its sending half, and no write is
+   * pending.
+   */
   get #isOver(): boolean {
     return this.#isEnded && this.#isWriteClosed && !this.#isWriting;
   }

@@ -89,8 +89,9 @@ export function planAtSources(
   const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingCapacity(near, cluster);
   if ("problem" in plan) return undefined;
-  // Record the planned node of each replica that was restricted to the node with the files to seed its
-  // volume. That volume may not exist yet, so nothing else would make the rollout choose this node.
+  // Find the replicas that were restricted to the node that has the files for seeding their volumes, and
+  // record that node in the plan. Those volumes may not exist yet, so nothing else would make the rollout
+  // choose that node.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
   return plan;

@@ -19,7 +19,7 @@ import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "
 interface MemberState {
   /** The replicas of this member of the stateful set that should be running. */
   wanted: readonly DesiredReplica[];
-  /** The member's replicas that belong to other revisions. */
+  /** The replicas of this member of the stateful set that belong to another revision than the wanted one. */
   obsolete: readonly ListedInstance[];
 }
 

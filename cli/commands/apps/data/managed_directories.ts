@@ -47,8 +47,8 @@ export async function consentToManage(managing: ConvertingDeployment): Promise<v
 }
 
 /**
- * Stops the services that still mount the old directories, before the final copy pass. Throws {@linkcode
- * CommandError}.
+ * Stops the services that still mount the directories which are being converted to managed directories.
+ * Called before the last changes of those directories are copied. Throws {@linkcode CommandError}.
  */
 export async function stopUsers(
   managing: ConvertingDeployment & Pick<Attempt, "request">,

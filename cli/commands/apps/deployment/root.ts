@@ -12,7 +12,7 @@ export function isRootOnNode({ options, io }: Pick<Deployment, "options" | "io">
   try {
     return hasOwnToken({ options, io });
   } catch {
-    return false; // only root can open the token file
+    return false; // The agent's token file could not be read. Only root can open it.
   }
 }
 

@@ -36,7 +36,7 @@ for $path (@ARGV) {
   }
 }`;
 
-/** Files that a service mounts. */
+/** A file or directory tree that a service mounts. */
 interface Tree {
   path: string;
   isReadOnly: boolean;
