@@ -34,7 +34,10 @@ export class CallLimits {
   readonly #open: Pick<OpenCalls, "countOf">;
   readonly #nowMs: () => number;
 
-  /** `open` counts each token's open calls. `nowMs` returns monotonic time, in milliseconds. */
+  /**
+   * Creates the rate limits for API calls. `open` counts each token's open calls. `nowMs` returns monotonic
+   * time, in milliseconds.
+   */
   constructor(open: Pick<OpenCalls, "countOf">, nowMs = () => performance.now()) {
     this.#open = open;
     this.#nowMs = nowMs;

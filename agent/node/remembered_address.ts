@@ -10,7 +10,10 @@ import type { InterfaceAddress } from "../../gossip/mod.ts";
  */
 const ADDRESS_FILE = "node-address.json";
 
-/** Returns the stored address; undefined if there is none, or the file is damaged. */
+/**
+ * Returns this node's IP address and its interface, as stored in the data directory. Returns undefined if
+ * none is stored, or if the file is damaged.
+ */
 export async function readRememberedAddress(
   dataDir: string,
   log: Log,

@@ -33,7 +33,7 @@ export interface AuditEntry {
   result: string;
   /** Signature header of a signed command from another node; see `agent/trust/beacon/signed_command.ts`. */
   signed?: string;
-  /** Number of identical calls that the entry aggregates, if more than one. */
+  /** Number of identical calls that this audit log entry stands for. Absent if there was only one. */
   count?: number;
 }
 

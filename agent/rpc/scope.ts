@@ -31,7 +31,7 @@ export interface Scope {
   workload(idOrName: string): string;
   /** Reports whether an id belongs to a workload in the scope. */
   includes(id: string): boolean;
-  /** Filters a list of workloads by the scope. */
+  /** Returns the list of workloads without those that are outside the API token's scope. */
   list(all: NodesStateResponse): NodesStateResponse;
   /**
    * Throws `denied` unless the name of a workload or application is in the scope. `action` is a verb phrase

@@ -51,7 +51,7 @@ export class CoordinateClient {
     return this.#own;
   }
 
-  /** Returns the latest known coordinate of another node. */
+  /** Returns another node's latest known network coordinate, from which round-trip times are estimated. */
   other(name: string): Coordinate | undefined {
     const place = this.#others.get(name);
     if (place === undefined) return undefined;

@@ -5,7 +5,7 @@ import { VM_PROVIDERS, VM_RUNTIME } from "../vm/selection.ts";
 export type Requirement =
   /** A program on PATH. */
   | { kind: "program"; name: string }
-  /** An existing regular file. */
+  /** The runtime requires a regular file at `path`. */
   | { kind: "file"; path: string; what: string }
   /** Hardware virtualization. */
   | { kind: "kvm" };

@@ -177,7 +177,7 @@ class Restart {
     if (hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed ?? undefined);
     io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));
     this.#clearing = this.#clear(task, signal);
-    this.#clearing.catch(() => {}); // the restart's later step "task" awaits this promise, and throws the error
+    this.#clearing.catch(() => {}); // avoid an unhandled rejection; a later step of the restart awaits this promise and throws the error
     await folders.check(this.#spec, applicationByLabels(this.#container.labels));
     this.#runtime = await runtimes.resolve(runtime, { signal, hasPrivilegedGuest });
   }

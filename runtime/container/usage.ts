@@ -34,7 +34,7 @@ export async function measureContainers(
       const network = parseNetwork(Deno.readTextFileSync(`/proc/${pid}/net/dev`));
       measured.set(id, { clockUs, ...read(files, root, `${namespace}/${id}`), ...network });
     } catch {
-      // The container has exited, so its files no longer exist.
+      // Skip a container that has exited, because the files with its usage counters no longer exist.
     }
   }
   return measured;

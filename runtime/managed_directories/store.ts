@@ -127,8 +127,8 @@ export class ManagedDirectoryStore {
   }
 
   /**
-   * Locks a managed directory and updates these fields. Does nothing if the directory has been converted back
-   * in the meantime.
+   * Updates fields in the stored state of a managed directory, under the directory's lock. Does nothing if
+   * the directory has meanwhile been converted back to a plain directory.
    */
   async update({ id, original }: ManagedDirectory, fields: Partial<ManagedDirectory>): Promise<void> {
     using _lock = await this.lock(id);

@@ -35,7 +35,10 @@ export class DurableState {
     this.#isCordoned = options.isCordoned;
   }
 
-  /** Reads the stored state. Creates the directory if necessary. Throws an Error that contains the path. */
+  /**
+   * Reads the part of this node's cluster state that survives restarts, such as whether it is cordoned.
+   * Creates `dir` if necessary. Throws an Error that contains the path.
+   */
   static async open(dir: string, log: Log): Promise<DurableState> {
     try {
       await makeDirectory(dir, { mode: 0o700 });

@@ -49,7 +49,7 @@ export class UnconfirmedRecords {
     const { records } = this.#options;
     const chosen = choose(this.#of(node), { action: "confirm", node, subjects });
     const all = chosen.flatMap((found) => found.records);
-    for (const record of all) records.open(record); // decrypt all records first, so that a missing key throws before anything is changed
+    for (const record of all) records.open(record); // Decrypt all records before re-signing any, so that a missing key throws before anything is changed.
     await Promise.all(all.map((record) => records.signAgain(record)));
     return chosen.map(({ item }) => ({ ...item, suspended: false }));
   }

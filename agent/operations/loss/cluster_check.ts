@@ -625,7 +625,7 @@ export interface ProbeOptions {
   membership: Pick<SerfMember, "members" | "self" | "serf">;
   prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
-  /** Returns the current usage of every limited resource. */
+  /** Returns the current usage of each resource that has a limit, so that `hypercore check` can report it. */
   limits?: () => Promise<LimitUse[]>;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;

@@ -3,7 +3,10 @@ import { FairPool, type PoolSlot } from "../io/fair_pool.ts";
 import type { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 
-/** A waiting request takes one pool slot per this many bytes that it may buffer, and at least one slot. */
+/**
+ * Memory that one slot in the pool of waiting requests stands for, in bytes. A request that waits for a retry
+ * takes enough slots for the data that it may buffer, and at least one.
+ */
 export const SLOT_BYTES = 16 * 1024;
 /** How often a queue of waiting requests releases requests for a retry, in milliseconds. */
 export const RETRY_MS = 100;

@@ -24,7 +24,7 @@ export interface BoundRule<Target> {
   forwarded: Paths;
 }
 
-/** The rules that apply to a request. */
+/** The proxy's routing rules that apply to an HTTP request. */
 export interface RuleMatch<Target> {
   /** The rule with the longest matching path. */
   chosen: BoundRule<Target>;

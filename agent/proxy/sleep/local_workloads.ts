@@ -47,7 +47,7 @@ export class LocalWorkload {
   /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
 
-  /** `endedMs` is the time when the last request or connection ended. */
+  /** `endedMs` is the time when the workload's last request or connection ended. */
   constructor(public endedMs: number) {}
 }
 

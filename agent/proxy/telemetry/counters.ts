@@ -164,7 +164,7 @@ function bucketOf(durationMs: number): number {
   return exponent * STEPS + ((us >> (exponent - 2)) & (STEPS - 1));
 }
 
-/** Returns the upper bound of a bucket, microseconds. */
+/** Returns the upper bound of a bucket in the histogram of request durations, in microseconds. */
 function endUs(bucket: number): number {
   return 2 ** Math.floor(bucket / STEPS) * (1 + (bucket % STEPS + 1) / STEPS);
 }

@@ -50,7 +50,7 @@ export class HandOvers implements AsyncDisposable {
       this.#queued = undefined;
       if (this.#disposing.signal.aborted) return;
       const opened = this.options.open();
-      this.#previous = opened.catch(() => {}).then(() => this.#close()); // the error is ignored here, because `await opened` below throws it
+      this.#previous = opened.catch(() => {}).then(() => this.#close()); // The next replacement of the listeners waits until the old ones are closed. Ignore an error here, because `await opened` below throws it.
       await opened;
     });
   }

@@ -361,7 +361,7 @@ export class Round {
     // hang, which must not keep the workload from starting on another node.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
-      untilAborted(own, patience.signal).catch(() => {}), // If this node's own answer (`own`) takes too long, continue without it. That promise never rejects, so this `catch` hides only the timeout.
+      untilAborted(own, patience.signal).catch(() => {}), // Wait for this node's own answer on whether it can run the workload (`own`), but continue without it after the timeout. `own` never rejects, so this `catch` hides only the timeout.
       askForOffers(membership, this.#question, {
         members,
         timeoutMs,

@@ -17,7 +17,7 @@ export interface Candidate {
   name: string;
   tags: Readonly<Record<string, string>>;
   capabilities?: readonly string[];
-  /** Round-trip time from the evaluating node. */
+  /** Round-trip time to this candidate from the node that evaluates the policy, in milliseconds. */
   latencyMs?: number;
   jitterMs?: number;
   packetLossPercent?: number;

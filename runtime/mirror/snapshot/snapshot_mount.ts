@@ -19,7 +19,7 @@ export class SnapshotMount {
   /** The sysfs file in which ext4 counts its errors, and the file's content right after the mount. */
   #errors: { path: string; count: string } | undefined;
 
-  /** `name` is the name of the snapshot's directory. */
+  /** Chooses the path at which a snapshot will be mounted. `name` is the name of the snapshot's directory. */
   constructor(context: CopyContext, name: string) {
     this.#context = context;
     this.root = `${context.dir}/${name}/root`;

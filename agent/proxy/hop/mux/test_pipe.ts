@@ -31,7 +31,10 @@ interface Waiting {
 
 /** One direction of an in-memory connection. */
 class Wire {
-  /** Buffer whose range `[#start, #end)` holds the bytes in flight. */
+  /**
+   * Buffer whose range `[#start, #end)` holds the bytes that were written to this in-memory connection but
+   * not yet read.
+   */
   readonly #held: Uint8Array;
   #start = 0;
   #end = 0;

@@ -41,10 +41,11 @@ export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): 
   if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
   const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
   const steps = stamp.counter - (end?.counter ?? 0);
-  // Each mount of the volume counts the data's version up. `end` is the version at which a mount ended
-  // according to the volume's history, and `steps` is how far this copy is ahead of it. A copy from that same
-  // mount has diverged if it is more than one step ahead. A copy from an unrecorded mount has diverged unless
-  // it has only that mount's first version, which precedes all writes.
+  // Decide whether this copy has writes that the volume's history lacks. `end` is the data version at which a
+  // mount ended according to that history, and `steps` is how many versions this copy is ahead of `end`. A
+  // copy from that same mount has diverged if it is more than one version ahead. A copy from a mount that the
+  // history does not list has diverged unless it is exactly one version ahead, because a mount's first
+  // version precedes all of its writes.
   return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
 }
 

@@ -23,7 +23,7 @@ export interface StoredConsent {
 
 /** A host path that a service mounts. */
 export interface HostMount {
-  /** Absolute path, without symbolic links. */
+  /** Absolute path on the host, without symbolic links. */
   path: string;
   isReadOnly: boolean;
 }

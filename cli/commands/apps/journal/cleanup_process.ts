@@ -45,7 +45,7 @@ export interface Recovering {
 export async function runCleanupProcess(path: string, recovering: Recovering): Promise<number> {
   const { io } = recovering;
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-    await settle(path, recovering).catch(() => {}); // Ignore the error, which has been written to the journal's log, and try again.
+    await settle(path, recovering).catch(() => {}); // If undoing the deployment's changes fails, the loop tries again. The error has already been logged.
     if (readJournal(path) === undefined) return exitCode.ok;
     await io.sleep(RETRY_MS, new AbortController().signal);
   }

@@ -500,7 +500,10 @@ export class FetchPlan {
     return due;
   }
 
-  /** Returns the time at which {@linkcode due} must be called next. */
+  /**
+   * Returns the next time at which a fetch of a node's state is due or times out. {@linkcode due} must be
+   * called then.
+   */
   nextMs(): number {
     let next = Infinity;
     for (const need of this.#underWay.values()) {
