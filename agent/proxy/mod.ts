@@ -238,7 +238,8 @@ class Supervisor implements ReplaceableProxy {
 
   applyRelays(table: RelayTable): Promise<PortFailure[]> {
     return this.#queue.runExclusive(async () => {
-      // Skips an unchanged relay table: the agent applies both tables after each change, but usually only the routes have changed.
+      // Do nothing if the table of relayed ports is unchanged. The agent sends this table together with the
+      // HTTP routes after each change, but usually only the routes have changed.
       const text = JSON.stringify(table);
       if (text === this.#appliedRelays) return [];
       this.#appliedRelays = undefined;

@@ -120,7 +120,7 @@ async function leaveStopped(context: WorkloadContext, workload: Workload): Promi
     throw error;
   }
   workload.record = record;
-  if (workload.phase !== "stopped") return; // the workload is being removed
+  if (workload.phase !== "stopped") return; // If the workload is no longer in the phase "stopped", it is being removed, and must not be restarted.
   // Mark the workload as starting after a boot, so that this start does not count as a restart.
   workload.isBooting = true;
   workload.enter("backing-off", RESTARTING);

@@ -4,8 +4,8 @@ import { isDiskFull, reasonOf, RuntimeError, type RuntimeErrorCode } from "../..
 import { MAX_WORKLOADS } from "../spec/limits.ts";
 
 /**
- * How long start failures are remembered without another attempt, in milliseconds. It exceeds the longest
- * backoff.
+ * How long a node remembers that it failed to start a workload, if no further attempt follows, in
+ * milliseconds. This is longer than the longest backoff between attempts.
  */
 export const FAILURE_MS = 600_000;
 /**

@@ -43,7 +43,10 @@ export function readContexts(io: Pick<Io, "env" | "readTextFile">): Contexts {
   }
 }
 
-/** Returns a context. Throws {@linkcode CommandError} if there is none with this name. */
+/**
+ * Returns the CLI context (saved settings for connecting to an agent) with this name. Throws {@linkcode
+ * CommandError} if there is none.
+ */
 export function findContext({ contexts }: Contexts, name: string): Context {
   if (Object.hasOwn(contexts, name)) return contexts[name];
   const others = Object.keys(contexts).join(", ");

@@ -44,7 +44,10 @@ export function encodeAck(message: Ack): Uint8Array {
     .int(message.seqNo).finish();
 }
 
-/** Encodes a nack, with its type byte. */
+/**
+ * Encodes a nack, with its type byte. A node sends a nack if it has pinged a target on another node's behalf
+ * and got no response.
+ */
 export function encodeNack(message: Nack): Uint8Array {
   return new MsgpackWriter().byte(MessageType.nack).map(1).string("SeqNo").int(message.seqNo).finish();
 }

@@ -220,7 +220,10 @@ export class Prober {
     this.#pending.get(ack.seqNo)?.onAck(ack.payload);
   }
 
-  /** Handles a nack. The reader must be positioned after the type byte. */
+  /**
+   * Handles a nack, by which another node reports that it has pinged a target for this node and got no
+   * response. The reader must be positioned after the type byte.
+   */
   receiveNack(reader: MsgpackReader): void {
     const { seqNo } = decodeNack(reader);
     this.#ctx.counters.nacks++;

@@ -379,7 +379,8 @@ export class RegistryClient implements Disposable {
         const exchange = init.method === "POST"
           ? await this.#send(url, { ...init, signal })
           : await this.#follow(url, { headers, signal });
-        // The response is read completely here, so the exchange can be closed on return.
+        // Close the HTTP request when this function returns. The response's body has been read completely by
+        // then.
         using _ = exchange;
         const temporary = temporaryFailure(exchange.response, "the token service");
         if (temporary !== undefined) throw temporary;

@@ -83,7 +83,10 @@ export class FileSystem {
   readonly #calls: SystemCalls;
   readonly #log: Log;
   readonly #device: string;
-  /** Mount points of the whole file system, and of the volume's files. */
+  /**
+   * Mount point of the volume's whole file system. `#files`, below, is the mount point of only the volume's
+   * files.
+   */
   readonly #root: string;
   readonly #files: string;
   /**

@@ -124,7 +124,7 @@ export interface OciOptions {
   /** Kernel parameters (sysctls) of the container's namespaces, in addition to the default ones. */
   sysctls?: Readonly<Record<string, string>>;
   /**
-   * Absent if the container has its own network. A container on the host's network must not have a user
+   * Set if the container does not get its own network. A container on the host's network must not have a user
    * namespace.
    */
   networkMode?: NetworkMode;

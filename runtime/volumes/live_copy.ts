@@ -83,7 +83,8 @@ export interface LiveCopyOptions {
  */
 export class LiveCopy implements StagedCopy {
   /**
-   * Path of the source as this process sees it (`outside`), and as programs in the sandbox see it (`inside`).
+   * Path of the directory to copy from, as this process sees it (`outside`), and as programs in the sandbox
+   * see it (`inside`).
    */
   readonly #source: { outside: string; inside: string };
   readonly #target: string;

@@ -77,7 +77,7 @@ export class Prober {
     return this.#hasJustRecovered || (this.#wait?.totalMs ?? 0) >= DOUBT_MS;
   }
 
-  /** Why the component has failed, or undefined if it has not. */
+  /** Why the probed component, such as the node's disk, counts as failed. Undefined if it does not. */
   get failure(): string | undefined {
     const { totalMs = 0, weightedMs = 0, error } = this.#wait ?? {};
     if (error !== undefined) return totalMs >= FAILURE_MS ? error : undefined;

@@ -41,7 +41,9 @@ export class Relays {
   readonly #open = new Set<Relay>();
   /** Addresses of this node's workloads by id. */
   #addresses: ReadonlyMap<string, string> = new Map();
-  /** Resolved by the next {@linkcode Relays.apply}. */
+  /**
+   * Resolves the next time that {@linkcode Relays.apply} changes the table of workloads and published ports.
+   */
   #changed = Promise.withResolvers<void>();
   #isStopped = false;
   readonly #pools: Record<Protocol, FairPool>;

@@ -157,7 +157,9 @@ export class VolumeCopies implements AsyncDisposable {
     );
   }
 
-  /** Starts following the registers of the cluster's volumes. */
+  /**
+   * Connects this node's volumes to the cluster, and starts reacting to changes of their replicated state.
+   */
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nodeId, nowMs, log } = this.#options;
     const { records, votes } = cluster.registers;

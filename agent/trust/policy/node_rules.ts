@@ -313,7 +313,7 @@ function compileSelector(
   return (workload) => tests.every((test) => test(workload));
 }
 
-/** Formats a selector for messages. */
+/** Formats a placement policy's workload selector for messages. */
 export function selectorText(selector: Selector): string {
   const { workload, image, labels, sameLabels, tag } = selector;
   const parts = [

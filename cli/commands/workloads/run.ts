@@ -82,7 +82,7 @@ export async function run(
   if (end.type === "detached") return exitCode.ok;
   if (options.rm) {
     await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-      // The workload has already been removed because its time to live expired.
+      // Ignore "not found" if the workload has a time to live. It has then expired, and is already removed.
       if (options.ttl !== undefined && ConnectError.from(error).code === Code.NotFound) return;
       throw apiError(`Cannot remove workload "${id}"`, api, error, exitCode.clientError);
     });

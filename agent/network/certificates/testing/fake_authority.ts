@@ -80,7 +80,7 @@ export class FakeAuthority {
     return counts;
   }
 
-  /** Handles a node's request to the authority. */
+  /** Handles a node's HTTP request to this fake ACME certificate authority. */
   async fetch(nodeId: string, url: string, init: RequestInit): Promise<Response> {
     this.requests++;
     await Promise.resolve();

@@ -443,7 +443,8 @@ type RemovalSituation =
 export function removalSteps(situation: RemovalSituation): AppStep[] {
   const { instances, memory, target, rollout, isStopped, removesVolumes, nowMs } = situation;
   const steps: AppStep[] = [];
-  // Replicas without an instance are stopped too, because a node may be about to start them.
+  // Also issue a stop for each desired replica that does not exist on any node yet, because a node may be
+  // about to start it.
   const ids = [...desiredReplicas(target), ...rollout?.halted ?? []].map(({ id }) => id);
   for (const id of new Set(ids)) {
     if (!instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });

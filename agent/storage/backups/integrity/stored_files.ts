@@ -19,7 +19,10 @@ export interface ReadBackOptions {
   last: Reading;
   /** Whether to verify all files of the backup repository, including those that are not due for a check. */
   isFull: boolean;
-  /** Replaces a file with the parts of it that can still be read. */
+  /**
+   * Overwrites a damaged file of the backup repository with `content`, the parts of the file that can still
+   * be read.
+   */
   rewrite: (file: FileName, content: ReadableStream<Uint8Array>) => Promise<void>;
   /** The current time, in milliseconds since the epoch. */
   nowMs: number;

@@ -60,8 +60,8 @@ export function mountsOfOthers({ project, known }: Sharer) {
         [each.volume, each.dockerVolume].includes(mount.source)
       );
       if (shared === undefined) return [];
-      // Another application's shared volume can be taken over by this application if it is not mounted at a
-      // host path, unused, and not outdated.
+      // This application may take over another application's shared volume if three conditions hold: the
+      // volume is not mounted at a host path, its owner does not use it, and its data is not outdated.
       const isFree = shared.path === "" && !shared.isUsed && !shared.isOutdated;
       return isFree && mount.source === shared.volume ? [] : { service, mount, shared };
     })
