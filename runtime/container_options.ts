@@ -27,7 +27,10 @@ export interface VolumeMount extends MountPoint {
    * created as a file with that initial content.
    */
   subpath?: string;
-  /** Whether the container must not start while `subpath` is missing. The caller enforces this. */
+  /**
+   * Whether the container must not start while `subpath` does not exist in the volume. The code that starts
+   * the container enforces this.
+   */
   awaitsSubpath?: boolean;
   /**
    * Whether an empty volume stays empty, instead of being seeded with the image's files at the mount target.

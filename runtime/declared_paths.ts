@@ -50,7 +50,10 @@ export class DeclaredPaths {
     }
   }
 
-  /** Stores entries durably. Each entry replaces an earlier entry with the same mount and `realPath`. */
+  /**
+   * Durably records what the host paths of services' mounts resolve to. Each entry replaces an earlier entry
+   * with the same mount and `realPath`.
+   */
   async add(entries: readonly DeclaredPath[]): Promise<void> {
     if (entries.length === 0) return;
     await makeDirectory(this.#directory, { mode: 0o700 });

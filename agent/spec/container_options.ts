@@ -255,7 +255,8 @@ function withImplied(request: VmSpawnRequest): VmSpawnRequest {
   return {
     ...request,
     seccomp: request.seccomp || "unconfined",
-    // In a microVM, keep the default: the AppArmor profile confines the VMM, not the guest.
+    // A privileged container is unconfined by AppArmor. A privileged microVM keeps the default profile,
+    // because that profile confines only the VMM and not the guest.
     apparmor: request.apparmor || (isVm(request) ? "" : "unconfined"),
     capAdd: ["ALL"],
     capDrop: [],

@@ -44,7 +44,7 @@ const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
  * {@linkcode SLOW_FACTOR} sets.
  */
 const LONG_MS = 1_000;
-/** Minimum delay before retrying a failed measurement, in milliseconds. */
+/** Minimum delay before retrying a failed measurement of a workload's disk usage, in milliseconds. */
 const RETRY_MS = 5_000;
 const CONCURRENT_MEASUREMENTS = 8;
 /**

@@ -64,7 +64,7 @@ export class NbdClient implements Disposable {
     }
   }
 
-  /** Reads the first sector. */
+  /** Tests that the volume can be read over NBD, by reading its first sector. */
   async probeRead(): Promise<void> {
     await this.#request(COMMAND.read, { bytes: SECTOR_BYTES });
   }

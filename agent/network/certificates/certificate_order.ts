@@ -102,7 +102,10 @@ export class CertificateOrder {
     }
   }
 
-  /** Returns the stored order of an earlier attempt; undefined if there is none or it cannot be continued. */
+  /**
+   * Returns the ACME order that an earlier attempt to get this certificate has stored. Returns undefined if
+   * there is none, or if it cannot be continued.
+   */
   async #current(): Promise<StoredOrder | undefined> {
     const { client, accounts, certificateRecords } = this.#options;
     const known = certificateRecords.order(this.#name);

@@ -70,7 +70,8 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
           `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
         );
       }
-      // Filter by age here, because old events are removed from the file only when it is full.
+      // Enforce the maximum age of events here, because old events are removed from the history file only
+      // when it is full.
       const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS);
       const toMs = Number(untilMs) || Date.now() + MAX_EVENT_LEAD_MS;
       const scope = scopeOf(context);

@@ -6,7 +6,7 @@ import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import { copiesOf, minCopiesOf } from "../../storage/volumes/core/mirroring.ts";
 import { liveMirrors, type Snapshot } from "./core/snapshot.ts";
 
-/** Number of nodes that are asked at once. */
+/** Number of nodes that are asked concurrently for their copies of mirrored volumes. */
 const CONCURRENCY = 32;
 
 export interface CopyReportsOptions {

@@ -76,8 +76,8 @@ export class ProxyHost {
   }
 
   /**
-   * The first call that each agent makes. Starts the workers, unless an earlier agent has already started
-   * them.
+   * The first call that each agent makes to the proxy process. Starts the proxy's worker threads, unless an
+   * earlier agent has already started them.
    */
   async start(options: FixedOptions): Promise<void> {
     await (this.#opening ??= this.#open(options));

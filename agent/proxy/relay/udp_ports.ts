@@ -216,8 +216,8 @@ export class PublishedUdp {
       const port = new UdpPort({ ...this.address, hostname, reuseAddress: true }, this.serve);
       this.#byAddress.set(hostname, port);
     } catch {
-      // The address was just removed, or is not usable yet. The wildcard socket receives the datagrams for
-      // this address.
+      // Ignore a failure to bind. The IP address was just removed, or is not usable yet. The wildcard socket
+      // receives the datagrams for this address.
     }
   }
 }

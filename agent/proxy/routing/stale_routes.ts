@@ -40,7 +40,7 @@ export class StaleRoutes {
     this.options.report(stale);
   }
 
-  /** Called after each change of the route table. */
+  /** Tells the waiting requests that the route table has changed. Called after each such change. */
   changed(): void {
     for (const request of this.awaiting) request.routesChanged();
   }

@@ -38,8 +38,8 @@ export class Eligibility implements GroupEligibility {
   }
 
   /**
-   * Returns whether a node would accept each request if it had the volumes, and the node's free capacity.
-   * Throws if the node does not respond.
+   * Asks the node `nodeId` whether it would accept each spawn request if it had the volumes, and how much
+   * free capacity it has. Throws if the node does not respond.
    */
   ofEach(requests: readonly VmSpawnRequest[], { nodeId, signal }: Asked): Promise<PreviewResponse> {
     const { manager, network } = this.#options;

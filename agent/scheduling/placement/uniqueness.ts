@@ -131,8 +131,8 @@ export class Uniqueness {
         // start may still be rejected, which would leave the name free for this workload.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
-        // If the lock is held for this same workload id, an agent that has since died left it behind. In that
-        // case, wait long enough for it to expire.
+        // If the lock on the name is held for this same workload id, an agent that has since died left it
+        // behind. In that case, wait long enough for the lock to expire.
         const patienceMs = rival.id === id ? EXPIRY_WAIT_MS : SAME_NAME_MS;
         if (rival.waitedMs > patienceMs && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);

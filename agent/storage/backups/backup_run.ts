@@ -43,8 +43,8 @@ export class BackupRuns {
   readonly #options: BackupRunsOptions;
   readonly #futureTimes: FutureTimes;
   /**
-   * Snapshots of backups that have not reached all storing nodes, by volume id. A retry replaces these
-   * snapshots.
+   * Snapshots of backups that have not reached all of the nodes that should store them, by volume id. A retry
+   * of the backup replaces these snapshots.
    */
   readonly #incomplete = new Map<string, { atMs: number; snapshots: readonly string[] }>();
 

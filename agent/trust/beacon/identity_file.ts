@@ -95,7 +95,10 @@ export class FileIdentity implements NodeIdentity {
     return new FileIdentity(next, this.nodeId, [...this.rotations, record]);
   }
 
-  /** Formats the file: the key in PEM, readable by openssl, then the rotations. */
+  /**
+   * Returns the content of the identity file: the private key in PEM, readable by openssl, followed by the
+   * records of the key rotations.
+   */
   text(): string {
     const rotations = this.rotations.map((each) => `${rotationText(each)}\n`).join(
       "",

@@ -214,7 +214,7 @@ export class ProofLog {
     this.#size = bytes.length;
   }
 
-  /** Finds the newest valid proof in the file, and truncates the file after it. */
+  /** Finds the newest valid entry in the proof log file, and truncates the file after that entry. */
   async #readTail(onTorn?: (bytes: number) => void): Promise<void> {
     let bytes: Uint8Array;
     try {

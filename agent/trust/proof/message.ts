@@ -36,7 +36,10 @@ export function proofMessage({ body, hash, signature }: Omit<ProofEntry, "spec" 
   });
 }
 
-/** Returns the hash and number of a proof from a node's published state. */
+/**
+ * Returns the hash and sequence number of the proof (a signed report of resource use) that a node has
+ * announced in its published state.
+ */
 export function announcedProof(proof: WorkloadProof | undefined): AnnouncedProof | undefined {
   return proof && { hash: proof.proofHash, seq: Number(proof.metrics.seq) };
 }

@@ -162,7 +162,10 @@ function standardOutput(name: string, io: Io): Destination {
   return { name, needsDirectory: false, write: (archive) => writeArchive(archive, io) };
 }
 
-/** Returns a destination on this machine. The files appear there only once they are complete. */
+/**
+ * Returns a destination on this machine for files that are copied out of a backup. The files appear there
+ * only once they are complete.
+ */
 async function onThisMachine(
   target: string,
   { from: { name, hostPath, directories }, copy }: { from: Source; copy: Copy },

@@ -356,7 +356,10 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   storage_opt: "it has no effect",
 };
 
-/** Rejected keys, each with the reason. If they were ignored, the service would not work as its author expects. */
+/**
+ * The Compose service keys that are rejected, each with the reason. If they were ignored, the service would
+ * not work as its author expects.
+ */
 const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
   device_cgroup_rules: "rules for devices are not supported; list the devices or their directory in devices",

@@ -31,7 +31,8 @@ export async function findDifferences(
     seenBytes += (blocks.length - freed.length) * BLOCK_BYTES;
     differingBytes += countBlocks(data) * BLOCK_BYTES;
     totalBytes = Math.max(totalBytes, seenBytes);
-    // Estimate the remaining bytes by assuming that the rest differs as much as the part compared so far.
+    // Estimate how many bytes the resync has to send in total, by assuming that the rest of the volume
+    // differs as much as the part compared so far.
     const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
     const progress = { doneBytes: seenBytes - differingBytes, totalBytes, leftBytes };
     // Call `onProgress` only if blocks were read from disk, because it may pause this resync to let other

@@ -23,7 +23,8 @@ export function withinNamespace<T>(netnsPath: string, create: () => T): T {
   try {
     return create();
   } finally {
-    // If switching back fails, kill the agent, which must not continue in another network namespace.
+    // If this thread cannot switch back to its own network namespace, kill the agent, which must not keep
+    // running in another one.
     if (setns(own, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
   }
 }

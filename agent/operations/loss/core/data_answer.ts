@@ -60,8 +60,8 @@ export function dataAnswer({ snapshot, findings = [] }: AnswerInput): Answer<Dat
     const reach = `this node reaches only ${headcount.alive} of ${headcount.known} nodes`;
     return { state: "unknown", text: `It is not known whether data was lost: ${reach}.` };
   }
-  // If a node has failed, say only that no write that was synced to disk was lost. Writes that were still in
-  // that node's memory are gone, as after any power cut.
+  // If a node has failed, the answer must be weaker: it promises only that the writes that were synced to
+  // disk have survived. Writes that were still in that node's memory are gone, as after any power cut.
   const hasFailure = volumes.length > 0 && nodes.values().some(({ life }) => life === "unreachable");
   const text = hasFailure
     ? "No data was lost: every write that was synced to disk is on a running node."

@@ -61,9 +61,9 @@ export function checkReleases(
   },
 ): void {
   if (isRoot(client)) return;
-  // Find the services that the API token's request changes or starts, by comparing it with the desired
-  // revision. Do not compare with the serving revision: during a deployment by root, it still has mounts that
-  // root is removing, and the token must not bring them back.
+  // Find the services that the API token's request changes or starts, by comparing the request with the
+  // desired revision. Do not compare with the serving revision. During a deployment by root, that revision
+  // still has mounts that root is removing, and the token must not bring them back.
   const earlier = store.desiredReleases(name);
   const affected = releases.filter((release) =>
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)
