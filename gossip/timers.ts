@@ -81,7 +81,7 @@ export class TimerHeap {
     while (this.#entries.length > 0 && this.#times[0] <= nowMs) this.#pop()?.();
   }
 
-  /** Removes the first entry. Returns its callback, unless it was cancelled. */
+  /** Removes the earliest timer. Returns its callback, or undefined if the timer was cancelled. */
   #pop(): (() => void) | undefined {
     const [first] = this.#entries;
     const { run } = first;

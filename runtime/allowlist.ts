@@ -259,7 +259,8 @@ export function deviceEntry(name: string): string {
 }
 
 /**
- * Returns an entry without its access mode, such as `:ro`, so that entries for the same path compare equal.
+ * Returns an allowlist entry without its access mode, such as `:ro`, so that entries for the same path
+ * compare equal.
  */
 export function subjectOf(entry: string): string {
   const project = projectOf(entry);

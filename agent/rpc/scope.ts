@@ -89,8 +89,9 @@ export type Rules<M> = Readonly<Record<string, Rule<M>>>;
 export type FieldRules = readonly { typeName: string; rules: Rules<never> }[];
 
 /**
- * Applies field rules to a request, and replaces workload names in it with ids. Throws `denied` or
- * `not-found` if the request exceeds the scope. Fields that have the same value in `present` are not checked.
+ * Checks each field of a request against the scope of the client's token, using the rules in `fields`. Also
+ * replaces workload names in the request with ids. Throws `denied` or `not-found` if the request exceeds the
+ * scope. Fields that have the same value in `present` are not checked.
  */
 export function limitRequest(
   message: Message,

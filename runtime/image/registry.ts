@@ -206,9 +206,9 @@ export class RegistryClient implements Disposable {
           what,
           wait: this.#wait,
           signal,
-          // Skip retries in two cases. If a server does not respond to HTTPS, it probably supports only plain
-          // HTTP, which the next endpoint uses. If a mirror timed out, further timeouts would delay the pull
-          // for minutes.
+          // Do not retry this registry endpoint in two cases. If a server does not respond to HTTPS, it
+          // probably supports only plain HTTP, which is tried next. If a registry mirror timed out, further
+          // timeouts would delay the pull for minutes.
           isFinal: ({ isAnswer, isStall }) =>
             endpoint.hasPlainAlternative && !isAnswer || endpoint.isMirror && isStall,
         });

@@ -158,9 +158,9 @@ export class AttachedSessions {
   }
 
   /**
-   * Makes the sessions of a container stop at the current end of the container's log. Call this after the old
-   * task is deleted, which flushes the output, and before the next task is created, which writes to the same
-   * log.
+   * Makes the sessions that are attached to a container stop at the current end of the container's log. Call
+   * this after the old task is deleted, which flushes the output, and before the next task is created, which
+   * writes to the same log.
    */
   limitOutput(id: string): void {
     for (const session of this.#sessions.get(id) ?? []) session.limitOutput();

@@ -318,7 +318,10 @@ export class ExecSession extends PipedProcess {
     clearTimeout(timer);
   }
 
-  /** Closes the session, but leaves the process and its FIFOs for {@linkcode resumeShell}. */
+  /**
+   * Closes this exec session, but leaves the process running and keeps its FIFOs, so that {@linkcode
+   * resumeShell} can reconnect to it.
+   */
   async detach(): Promise<void> {
     this.#isDetached = !this.hasEnded;
     this.queue.discard();

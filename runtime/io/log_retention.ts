@@ -71,8 +71,8 @@ export function planRetention<Log extends RetainedLog>(
 }
 
 /**
- * Divides `limit` fairly among services, and yields each log that does not fit into its service's share. Each
- * log is yielded together with the amount of the share that is left for it.
+ * Divides the quota `limit` for retained logs fairly among applications and their services. Yields each log
+ * that does not fit into its service's share, together with the amount that is left for that log.
  */
 function* excess<Log extends RetainedLog>(
   logs: readonly Log[],

@@ -135,8 +135,8 @@ export class Opening implements Connection {
   }
 
   /**
-   * Shortens the timeout to a grace period. The connection is not closed at once, because the client's first request may be in
-   * flight.
+   * Shortens the wait for the client's first request to a grace period. The connection is not closed at once,
+   * because that request may already be in flight.
    */
   drain(): void {
     const { deadlines, limits } = this.context;

@@ -89,7 +89,10 @@ export class Scheduler implements Disposable {
     this.#arm(0);
   }
 
-  /** Starts the runs that are due. Resolves once all runs that this node is responsible for have been started. */
+  /**
+   * Starts the scheduled jobs that are due. Resolves once this node has started all those for which it is
+   * responsible.
+   */
   async check(): Promise<void> {
     const { schedules, recordSync, signal } = this.#options;
     if (signal.aborted) return;

@@ -165,7 +165,9 @@ class Capture {
     this.#options = options;
   }
 
-  /** Reads the volumes. In the result, `written` maps each volume's name to the id of its restic snapshot. */
+  /**
+   * Backs up the volumes. In the result, `written` maps each volume's name to the id of its restic snapshot.
+   */
   async run(): Promise<Omit<ConsistentBackup, "backups"> & { written: Map<string, string> }> {
     const { restic, destination, isAlone, nowMs, signal } = this.#options;
     const images = this.#images;

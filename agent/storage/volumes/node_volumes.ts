@@ -87,8 +87,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       fence,
       leaseMs,
       users: () => [...users(), ...copies.managedDirectories?.users() ?? []],
-      // Shortly before a volume's lease expires, its users are stopped. Skip managed directories, which also
-      // count as users: they need no time to shut down, so the watchdog unmounts them when the lease expires.
+      // Shortly before a volume's lease expires, stop the workloads that use the volume. Managed directories
+      // are also listed as its users, but are skipped here. They need no time to shut down, so the watchdog
+      // unmounts them when the lease expires.
       interrupt: (id, how) =>
         id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,

@@ -12,7 +12,7 @@ export type NodeCheck = (node: Candidate) => Finding | undefined;
 /** Definition of a rule that limits a numeric property of nodes. */
 export interface Limit {
   rule: string;
-  /** Name of the property for error messages. */
+  /** Name of the limited node property in error messages, such as "latency". */
   what: string;
   unit: string;
   /** Type of the limit: -1 for an upper bound, 1 for a lower bound. */

@@ -82,7 +82,7 @@ export interface CheckpointBody {
   readonly kind: "checkpoint";
   readonly workload: string;
   readonly node: string;
-  /** Hash of the first proof, which precedes the checkpoint. */
+  /** Hash of the log's first proof, which is the entry before this checkpoint. */
   readonly prev: string;
   readonly from_seq: number;
   readonly to_seq: number;

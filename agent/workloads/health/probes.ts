@@ -229,7 +229,7 @@ export class CheckShell implements AsyncDisposable {
     this.#pending?.reject(killed());
   }
 
-  /** Resolves the check in progress if its exit code has been printed. */
+  /** Completes the running health check, if the shell has printed the check's exit code. */
   #finish(): void {
     const end = this.#output.lastIndexOf(`${RECORD_SEPARATOR}${this.#requestId} `);
     const exitCode = /^\S+ ([0-9]{1,3})\n/.exec(this.#output.slice(end))?.[1];

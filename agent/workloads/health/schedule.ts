@@ -55,7 +55,7 @@ export class HealthSchedule {
   #hasPassed = false;
   #checks = 0;
   #dueMs: number;
-  /** When the check in progress began. Absent between checks. */
+  /** When the running health check began. Absent between checks. */
   #checkingMs?: number;
   /** When the command of the check in progress began to run. */
   #launchedMs?: number;

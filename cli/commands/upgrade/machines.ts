@@ -33,7 +33,10 @@ export type Connect = (
   destination: SshDestination | undefined,
 ) => Promise<ReachedNode["session"] & Pick<NodeSession, "describe">>;
 
-/** Returns a function that opens sessions. Disposing `stack` closes them. */
+/**
+ * Returns a function that logs in to a node for an upgrade, through ssh or locally. Disposing `stack` closes
+ * all sessions that the function has opened.
+ */
 export function connector(
   { prefix, sshKey }: MachineOptions,
   { stack, io, signal }: { stack: AsyncDisposableStack; io: Io; signal: AbortSignal },

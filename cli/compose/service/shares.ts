@@ -59,7 +59,7 @@ export function defineShare(options: DriverOptions, contents: Contents): Share {
   return { source: shareSource(options), readOnly: o.split(",").includes("ro"), optionsRecord: record };
 }
 
-/** Changes a volume mount of `template` to a mount of a share. */
+/** Changes a volume mount in a service's `template` to a mount of a network share (NFS or CIFS). */
 export function convertToShare(
   mount: Mount,
   { share, template }: { share: Share; template: VmSpawnRequest },
@@ -71,8 +71,8 @@ export function convertToShare(
   mount.subpath = "";
   mount.readOnly ||= share.readOnly;
   template.files.push(create(ContentFileSchema, { record: share.optionsRecord, target: mount.target }));
-  // Run the service without a user namespace, because network file systems do not support the ID-mapped
-  // mounts that it would need.
+  // Run the service without a user namespace. A user namespace needs ID-mapped mounts, which network file
+  // systems do not support.
   template.userns = "host";
 }
 

@@ -4,8 +4,8 @@ import { listeningPorts } from "../sleep/port_probe.ts";
 import type { SocketListing } from "./socket_listing.ts";
 
 /**
- * Delay until a server's sockets are checked again, as a fraction of the time since their last change, and
- * the maximum delay in milliseconds.
+ * A container's listening sockets are checked again after a delay. The delay is `DELAY_SHARE` of the time
+ * since they last changed, and at most `MAX_DELAY_MS` milliseconds.
  */
 const DELAY_SHARE = 1 / 4, MAX_DELAY_MS = 60_000;
 

@@ -133,8 +133,8 @@ export function failuresOf({ nodes }: Pick<Snapshot, "nodes">): Failure[] {
 }
 
 /**
- * Returns the nodes that responded to nothing at all. They are probably dead, which gossip takes some seconds
- * to notice.
+ * Returns the nodes that responded to none of the network probes. They are probably dead, which gossip takes
+ * some seconds to notice.
  */
 function deadNodes(failures: readonly Failure[]): Set<NodeInfo> {
   const byNode = Map.groupBy(

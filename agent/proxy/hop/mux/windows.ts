@@ -59,7 +59,10 @@ export class ReceiveWindow {
     return raise;
   }
 
-  /** Returns the bytes by which this flow-control window has grown to the shared memory budget. */
+  /**
+   * Shrinks this flow-control window to its initial size, and gives the freed bytes back to the shared memory
+   * budget.
+   */
   close(): void {
     this.budget.leftBytes += this.#bytes - INITIAL_WINDOW_BYTES;
     this.#bytes = INITIAL_WINDOW_BYTES;

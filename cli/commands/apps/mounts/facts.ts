@@ -1,4 +1,7 @@
-/** Gathers the input of decide.ts from the project and from this machine. Changes nothing. */
+/**
+ * Collects facts about the host paths that a project mounts, from which decide.ts chooses how to mount each
+ * one. Changes nothing.
+ */
 
 import { lstatSync } from "node:fs";
 import {

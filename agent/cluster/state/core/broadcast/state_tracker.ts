@@ -361,7 +361,7 @@ export class StateTracker {
       this.#all.dueMs = Infinity;
       return;
     }
-    // Each retry asks a different node.
+    // Ask a different node for all states on each retry.
     const nodeId = others[(this.#firstAsked + all.attempts) % others.length];
     this.#all = { dueMs: Infinity, askedMs: nowMs, nodeId, attempts: this.#all.attempts + 1 };
     this.#context.emit({ kind: "fetch-all", nodeId });
