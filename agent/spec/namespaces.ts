@@ -27,7 +27,10 @@ export function joinedWorkload({ networkMode }: Sharing): string | undefined {
   return networkMode.startsWith("container:") ? JOINED.exec(networkMode)?.[2] : undefined;
 }
 
-/** Returns the name of the service whose network a template joins; undefined if there is none. */
+/**
+ * Returns the name of the service whose network namespace a workload joins with `network_mode: service:NAME`;
+ * undefined if it joins none.
+ */
 export function joinedService({ networkMode }: Sharing): string | undefined {
   return networkMode.startsWith("service:") ? JOINED.exec(networkMode)?.[2] : undefined;
 }

@@ -129,7 +129,7 @@ export interface ExternalAccess {
    * involved. For the kind `file`, `name` is already the resolved path.
    */
   targets?: string[];
-  /** The Compose keys or variable files that cause the access. */
+  /** The Compose keys or variable files that use this host path, device or other external resource. */
   usedBy: string[];
 }
 

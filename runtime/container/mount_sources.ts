@@ -61,7 +61,7 @@ export async function replacedMounts(
     if (!isDirectoryMount(mount) || mount.isOfImage || isKernelPath(mount.source)) continue;
     const { base, subpath } = context.folders.split(mount);
     if (subpath === "") continue;
-    const realBase = await Deno.realPath(base).catch(() => base); // fails if `base` is on a mirrored volume that is currently not mounted
+    const realBase = await Deno.realPath(base).catch(() => base); // Resolving `base` fails if it is on a mirrored volume that is currently not mounted. Use the unresolved path then.
     mounts.push({
       source: posix.join(realBase, subpath),
       target: mount.destination,

@@ -235,7 +235,7 @@ async function stopProcess(
   const { process, signal } = options;
   const waiting = new AbortController();
   const exited = waitForExit(context, id, AbortSignal.any([waiting.signal, ...(signal ? [signal] : [])]));
-  exited.catch(() => {}); // can fail before it is awaited, if the shim dies
+  exited.catch(() => {}); // Avoid an unhandled rejection: if the shim dies, this promise can fail before it is awaited.
   const endsWithin = (ms: number) => settlesWithin(exited, ms, signal);
   try {
     if (process.status === Status.PAUSED || process.status === Status.PAUSING) {

@@ -8,7 +8,7 @@ export type RuntimeErrorCode =
   | "conflict" // a concurrent change invalidated the caller's assumptions; the caller can retry
   | "exhausted" // a limit of the node is reached, or the disk is full
   | "precondition" // a missing requirement (shim, /dev/kvm, CNI plugin), or a state that forbids the operation
-  | "denied" // forbidden by a policy for all callers
+  | "denied" // a policy forbids the operation, whoever requests it
   | "unauthenticated" // the registry requires credentials, or rejected them
   | "unavailable" // containerd or a registry is unreachable; the call can be retried
   | "timeout"

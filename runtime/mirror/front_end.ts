@@ -294,8 +294,8 @@ export class FrontEnd {
   }
 
   /**
-   * Starts a dirty bitmap, and returns its name. Removes all other bitmaps of the same `owner`, except for
-   * `keeps`.
+   * Starts a new dirty bitmap whose name has the prefix `owner`, and returns that name. Removes the other
+   * bitmaps with that prefix, except the one named `keeps`.
    */
   async addBitmap(
     owner: string,

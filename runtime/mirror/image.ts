@@ -223,7 +223,10 @@ export class Image {
     await this.#calls.write(file.fd, new Uint8Array(1));
   }
 
-  /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of the ranges that are not holes. */
+  /**
+   * Returns the numbers of the blocks in `ranges` that contain data rather than holes, at most {@linkcode
+   * MAX_LISTED_BLOCKS} of them.
+   */
   async listData(ranges: readonly BlockRange[]): Promise<number[]> {
     await using file = await open(this.path);
     const blocks: number[] = [];

@@ -22,7 +22,7 @@ export class NetnsDriver {
     this.options.mounts.share(NETNS_DIR);
   }
 
-  /** Returns the path of a container's namespace, whether it exists or not. */
+  /** Returns the path of a container's network namespace, whether it exists or not. */
   path(id: string): string {
     return `${NETNS_DIR}/${NETNS_PREFIX}${id}`;
   }

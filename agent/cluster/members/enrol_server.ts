@@ -126,7 +126,8 @@ export class EnrolServer {
     const { nodeId, identity, keys, enrollers, records, subnets, log } = this.#options;
     const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
     const refuse = (refusal: EnrolRefusal) => {
-      // Requests without a token are routine checks for new keys, so their refusals are logged at debug level.
+      // An enrolment request without a join token is a routine check for new keys, so log its refusal only at
+      // debug level.
       const level = request.tokenId === "" ? "debug" : "warn";
       log[level]("rejected a node that wants to join", {
         node: joiner.name,

@@ -112,7 +112,7 @@ export interface RecordStoreOptions {
   log: Log;
 }
 
-/** A change that is queued for the next batch. */
+/** A change to the record store that waits to be written to disk with the next batch of changes. */
 interface Change {
   decide(batch: Batch): void;
   resolve(): void;

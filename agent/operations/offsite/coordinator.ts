@@ -356,7 +356,7 @@ export interface ClusterBackupOptions {
    * This is the part to verify during this backup, if any; see {@linkcode duePart}.
    */
   part?: number;
-  /** Whether the target is known to be damaged, and must be repaired before the backup. */
+  /** Whether the offsite repository is known to be damaged, and must be repaired before the backup. */
   repairs: boolean;
   /**
    * Lets the backup of an application continue in the background if it misses its deadline, and keeps that

@@ -89,7 +89,10 @@ export class OffsiteRecords {
     return this.#records.listen(OFFSITE_SETTINGS, changed);
   }
 
-  /** Returns what is known about the backups in a target. */
+  /**
+   * Returns the recorded progress of the backups to the offsite repository at `url`. The result is empty if
+   * nothing is recorded for that repository.
+   */
   progress({ url }: Pick<Target, "url">): OffsiteProgress {
     const value = this.#records.get(PROGRESS)?.value;
     const progress = value && fromBinary(OffsiteProgressSchema, value);

@@ -112,7 +112,9 @@ export class TargetRepository implements AsyncDisposable {
     this.#cacheDir = `${dir}/cache/target`;
   }
 
-  /** Prepares to use a target, without contacting it. Throws `invalid`. */
+  /**
+   * Prepares to use the offsite repository that `target` describes, without contacting it. Throws `invalid`.
+   */
   static async open(target: Target, options: TargetRepositoryOptions): Promise<TargetRepository> {
     checkTarget(target);
     const repository = new TargetRepository(target, options);

@@ -16,7 +16,7 @@ export interface NoticesOptions {
   counters: Counters;
   /** Monotonic clock, milliseconds. */
   now: () => number;
-  /** Sends a notice to the thread that writes the log. */
+  /** Sends a log message from this worker to the thread that writes the log. */
   post(notice: Notice): void;
 }
 

@@ -28,7 +28,8 @@ export function terminalService(
       });
       terminals.set(terminal, { owner: clientName(context), input: writable });
       undo.defer(() => terminals.delete(terminal));
-      // Also clean up on abort, because this generator stays suspended if the client does not read.
+      // Also remove the terminal when the call is aborted, because this generator stays suspended, and would
+      // not clean up, if the client does not read.
       context.signal.addEventListener("abort", () => undo.dispose(), { once: true });
       const first = create(ExecRequestSchema, { request: { case: "start", value: start } });
       for await (const message of exec(withFirst(first, readable.values()), context)) {

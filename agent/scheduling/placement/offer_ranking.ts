@@ -235,7 +235,7 @@ export class OfferRanking {
     return this.#preference(this.#byId.get(nodeId)!);
   }
 
-  /** Returns the nodes that were queried and have not responded. */
+  /** Returns the nodes that were asked whether they can run the workload, and have not responded. */
   silent(): string[] {
     return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));
   }

@@ -153,7 +153,10 @@ function batches(names: readonly string[], maxBytes: number): string[][] {
   return all;
 }
 
-/** Calls one member to request an offer. A timeout counts as no response, as in a gossip query. */
+/**
+ * Asks one member, by a direct call, for its offer to run a workload. A timeout counts as no response, as in
+ * a gossip query.
+ */
 async function callFor(
   member: ClusterMember,
   options: AskForOffers & {

@@ -6,7 +6,10 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { PlacerOptions } from "./placer.ts";
 
-/** Timeout for the node's response, in milliseconds. */
+/**
+ * How long to wait for a node's answer on whether it would accept the replacement of a replica, in
+ * milliseconds.
+ */
 const ANSWER_MS = 60_000;
 
 /** A new replica whose predecessor must stop first. */

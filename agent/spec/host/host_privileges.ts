@@ -91,8 +91,8 @@ export function lacksPinnedImage(request: VmSpawnRequest): boolean {
 }
 
 /**
- * Throws `precondition` if a stored request has host privileges or Docker's socket, but no image digest. That
- * access would otherwise go to whichever image currently has that name.
+ * Throws `precondition` if a stored spawn request has host privileges or Docker's socket, but names its image
+ * without a digest. Those privileges would otherwise go to whichever image currently has that name.
  */
 export function checkPinnedImage(request: VmSpawnRequest): void {
   if (!lacksPinnedImage(request)) return;

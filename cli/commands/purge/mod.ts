@@ -194,8 +194,8 @@ async function removeDeployment(
 }
 
 /**
- * Deletes what the user has agreed to. Plans again first, because the prompt may have been open for a long
- * time, and throws if the new plan would delete more.
+ * Deletes the application's data that the user has agreed to purge. Lists the data again first, because the
+ * prompt may have been open for a long time, and throws if there is now more to delete.
  */
 async function deleteAgreed(
   agreed: Survey,

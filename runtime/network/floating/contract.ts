@@ -22,8 +22,8 @@ export interface FloatingAddress extends Disposable {
   /** Announces to the LAN that this machine has the floating address. The packet may be lost. */
   announce(): void;
   /**
-   * Sends a query for who has the address, either to the machine with the MAC address `mac` or to all
-   * machines. The packet may be lost.
+   * Asks which machine has the floating address. The query goes to the MAC address `mac` if given, and
+   * otherwise to all machines on the LAN. The packet may be lost.
    */
   ask(mac?: string): void;
   /**

@@ -7,7 +7,10 @@ import { type Column, Table } from "../components/table.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
 
-/** Interval at which the list is refreshed to show new backups and the progress of operations, in milliseconds. */
+/**
+ * How often the list of volumes is refreshed to show new backups and the progress of operations, in
+ * milliseconds.
+ */
 const REFRESH_MS = 15_000;
 /**
  * How often the volume sizes are measured, in milliseconds. The interval is long because the nodes must visit

@@ -52,7 +52,10 @@ export function differingParts(table: RecordTable, split: readonly SplitBucket[]
   );
 }
 
-/** Returns the versions of this node's records in the given bucket parts; see {@linkcode differingParts}. */
+/**
+ * Returns the versions of this node's records in the given parts of the hash buckets, into which records are
+ * divided for comparison with other nodes; see {@linkcode differingParts}.
+ */
 export function versionsIn(table: RecordTable, parts: readonly number[]): ListedVersion[] {
   const wanted = new Set(parts.filter((number) => number < BUCKETS * PARTS));
   const buckets = new Set(Array.from(wanted, (number) => Math.floor(number / PARTS)));

@@ -206,8 +206,8 @@ export class OwnRank {
   }
 
   /**
-   * Returns the time at which {@linkcode settle} must next be called to reset ranks that are no longer
-   * needed, in milliseconds.
+   * Returns when {@linkcode settle} must next be called, in milliseconds. That call resets the ranks of
+   * workload instances that no longer need one to decide between duplicates.
    */
   nextMs(): number {
     let next = Infinity;

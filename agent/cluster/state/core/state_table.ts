@@ -453,7 +453,10 @@ export class Interner {
   readonly #lists = new Map<string, string[]>();
   readonly #ports = new Map<string, { [hostPort: number]: number }>();
 
-  /** Number of interned objects. */
+  /**
+   * Number of strings, lists and port maps that are currently interned (shared between the states of
+   * workloads).
+   */
   get size(): number {
     return this.#strings.size + this.#lists.size + this.#ports.size;
   }

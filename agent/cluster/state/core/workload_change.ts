@@ -17,7 +17,7 @@ export interface WorkloadChange {
     | "sleeping"
     | "woken"
     | "wake-failed";
-  /** Human-readable description. */
+  /** Human-readable description of what has happened to the workload. */
   detail: string;
 }
 

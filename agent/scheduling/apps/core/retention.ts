@@ -51,7 +51,7 @@ export interface RevisionSummary extends StoredPart {
   lineage: string;
 }
 
-/** The stored revisions and contents of an application. */
+/** The stored revisions of an application, and the stored contents of their files. */
 export interface StoredRevisions {
   /** The stored revisions, newest first. */
   revisions: readonly RevisionSummary[];

@@ -112,7 +112,7 @@ export class StateTracker {
     }
   }
 
-  /** Cancels the fetches from a member that became unreachable. */
+  /** Stops fetching the published state of a member that has become unreachable. */
   disappeared(nodeId: string): void {
     this.#fetches.drop(nodeId);
     this.#whole.delete(nodeId);

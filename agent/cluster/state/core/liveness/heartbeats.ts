@@ -168,7 +168,7 @@ export class Heartbeats {
   }
 }
 
-/** Splits nodes into groups that each fit into a reply. */
+/** Splits a list of nodes into groups, so that the entries for each group fit into one reply packet. */
 function inPackets(views: readonly NodeView[]): NodeView[][] {
   const packets: NodeView[][] = [];
   let freeSpace = 0;
