@@ -152,8 +152,8 @@ function remarkLines(like: readonly Finding[]): string[] {
 }
 
 /**
- * Returns the lines of each item. For each key, only the first {@linkcode MAX_SIMILAR} items are shown, and
- * the rest are counted.
+ * Formats items for output, as one list of lines per item. Of the items with the same key, only the first
+ * {@linkcode MAX_SIMILAR} are shown, followed by a line with the number of omitted items.
  */
 function shortened<T>(
   items: readonly T[],

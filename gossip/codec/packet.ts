@@ -127,7 +127,8 @@ export class PacketCodec {
     if (depth === 0) throw new DecodeError("packet", "its wrappers are nested too deep");
     const deeper = { visit, depth: depth - 1, room };
     if (type === MessageType.compress) {
-      // All compressed parts of a packet share one size limit: a compound may contain hundreds of them.
+      // Limit the total decompressed size of the whole packet, not of each part, because a compound message
+      // may contain hundreds of compressed parts.
       const inner = this.#compressor.decompress(bytes.subarray(start, end), room.bytes);
       room.bytes -= inner.length;
       return this.#dispatch(inner, 0, inner.length, deeper);

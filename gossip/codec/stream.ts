@@ -203,7 +203,7 @@ function frameHead(length: number): Uint8Array {
  */
 class StreamScan {
   readonly #reader = new MsgpackReader();
-  /** Offset of the first byte that has not been checked. */
+  /** Offset in the received bytes at which the next check resumes. */
   #at = 1;
   #nodesLeft: number | undefined;
   /** Length of the whole message, once known. */

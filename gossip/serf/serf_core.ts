@@ -190,7 +190,7 @@ export class SerfCore {
     return this.members.clock.refused + this.#userEvents.clock.refused + this.queries.log.clock.refused;
   }
 
-  /** Sizes of all bounded collections. */
+  /** The current number of entries in each of Serf's size-limited tables and queues. */
   get sizes() {
     return {
       ...this.memberlist.sizes,

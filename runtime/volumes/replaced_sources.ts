@@ -25,7 +25,7 @@ export interface RequestedMount {
   /** Path in the mount table of the container's task. It differs from `target` for a microVM. */
   mountPoint: string;
   isReadOnly: boolean;
-  /** Whether the source is a part of a volume. */
+  /** Whether the mounted file or directory is inside a volume. */
   isInVolume: boolean;
 }
 

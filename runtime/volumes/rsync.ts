@@ -80,7 +80,7 @@ export interface PassRequest {
    * sender's clock. Zero in the first rsync run of a transfer.
    */
   sinceMs: number;
-  /** Whether the workload has stopped. */
+  /** Whether this is the final rsync run of the transfer, made after the workload has stopped. */
   isFinal: boolean;
   /**
    * Whether the transfer is compressed. The rsync on both nodes must support this; see {@linkcode

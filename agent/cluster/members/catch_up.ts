@@ -97,7 +97,7 @@ function isDenial({ key }: Record): boolean {
 
 /** A claim that a node has been revoked, as found in another member's response. All fields are node ids. */
 export interface ReportedDenial {
-  /** Id of the node that has been revoked, according to the claim. */
+  /** Id of the node that is said to have been revoked. */
   target: string;
   /** The node that signed the revocation. */
   writer: string;

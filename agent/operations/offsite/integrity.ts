@@ -21,8 +21,8 @@ const MAX_REASON_LENGTH = 200;
 /** The damage that a check of the offsite target has found. */
 export type Damage =
   /**
-   * Snapshots refer to data that the index does not list. New snapshots are intact, because restic uploads
-   * such data again.
+   * Existing restic snapshots refer to data that is missing from the repository's index. Later snapshots will
+   * be intact, because restic uploads the missing data again.
    */
   | { kind: "snapshots" }
   /**

@@ -57,7 +57,10 @@ interface Shared {
  * only the first request to a node waits for a handshake.
  */
 export class HopSessions {
-  /** Called when a node drains a session. The callback must close the session's idle streams in the upstream pool. */
+  /**
+   * Called when another node's proxy announces that it will close a session. The callback must close that
+   * session's idle streams, which the pool of upstream connections keeps for reuse.
+   */
   onGoingAway = () => {};
   readonly #peers = new Map<string, Peer>();
   readonly #shared: Shared = { nodeOf: new Map(), onGoingAway: () => this.onGoingAway() };

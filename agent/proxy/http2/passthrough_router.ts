@@ -23,7 +23,7 @@ const NO_HEADERS = new Headers();
 export interface PassthroughRouterOptions {
   context: Pick<WorkerContext, "routes" | "isTrustedProxy" | "areProxiesUnknown">;
   client: ClientInfo;
-  /** Route of the first request. */
+  /** The route that the first request on this HTTP/2 connection has selected. */
   route: Pick<ChosenRoute, "id" | "replica">;
   /** The workload endpoint to which the proxy passes this HTTP/2 connection through. */
   upstream: Upstream;

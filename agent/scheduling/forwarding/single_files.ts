@@ -67,7 +67,7 @@ export class SingleFiles {
     await network.client(SingleFileService, nodeId).put(requests(), { signal, headers: onBehalfOf(by) });
   }
 
-  /** Returns the service for calls from other nodes. It handles only this node's workloads. */
+  /** Returns the service through which other nodes read and write single files in this node's workloads. */
   service(): ServiceImpl<typeof SingleFileService> {
     const getHere = (call: FileCall) => this.#getHere(call);
     return {

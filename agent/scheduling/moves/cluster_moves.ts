@@ -509,8 +509,8 @@ export class ClusterMoves {
       const { workload, isLive } = this.#instance(id, nodeId) ?? {};
       if (workload !== undefined) {
         if (!isLive) return "the node is unreachable";
-        // A workload with a health check needs no watching for an early crash, because the check already
-        // passed on the new node before the volumes were handed over.
+        // Stop watching the moved workload for an early crash if it has completed, or if it has a health
+        // check. That check has already passed on the new node, before the volumes were handed over.
         if (workload.health !== "" || workload.status === "completed") return undefined;
         const hasExited = workload.status === "backing-off" || workload.status === "failed";
         if (hasExited || workload.restarts > restarts) return endOf(workload);

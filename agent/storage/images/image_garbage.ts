@@ -209,7 +209,7 @@ export class ImageGarbage {
     });
   }
 
-  /** Returns a function that reports whether an image must stay. */
+  /** Returns a function that reports whether an image is still needed, and so must not be deleted. */
   async #findNeeded(): Promise<(image: StoredImage) => boolean> {
     const { imageRecords, manager, required } = this.#options;
     const { current, history, unreadable } = await required();

@@ -9,7 +9,7 @@ export interface ParsedPolicy {
   policy: Policy;
   /** JSON text from which the policy was parsed. */
   text: string;
-  /** Warnings about valid but probably unintended rules. */
+  /** Warnings about rules of the policy that are valid, but probably not what the author intended. */
   notes: readonly string[];
 }
 

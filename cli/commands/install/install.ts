@@ -94,7 +94,7 @@ export async function install(
     ? {}
     : chooseDataDisk(options.dataDir, { machine, present: present.dataDir });
   const agent = { ...present, ...chosen };
-  // systemd prepares the default data directory itself.
+  // Plan no steps for the data directory if it is the default one, because systemd creates that itself.
   const isUsual = agent.dataDir === DEFAULT_DATA_DIR && agent.dataMount === undefined;
   const dataSteps = isUsual ? [] : await planDataDirectory(agent, machine);
   const { join, advertiseAddr: address } = options;

@@ -91,7 +91,8 @@ async function print(
     }
     if (event.case === "lines") await printer!.print(event.value);
     if (event.case === "missing") notes.add(event.value);
-    // Print notes about missing logs after the existing lines, so that they do not scroll out of sight.
+    // When following logs, hold back the notes about missing logs until the existing lines have been printed,
+    // so that the notes do not scroll out of sight.
     isFollowing ||= event.case === "following";
     if (isFollowing && event.case !== "lines") await notes.flush();
   }

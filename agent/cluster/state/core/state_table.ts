@@ -71,7 +71,7 @@ export interface NodeView {
    * while the node is live, and after a graceful leave.
    */
   deadMs: number | undefined;
-  /** Last known state; absent if unknown. */
+  /** The last state that this peer is known to have published. Undefined if none has been received. */
   state: KnownState | undefined;
   /**
    * Whether `state` is the node's latest state. False after the node has become reachable or unreachable

@@ -62,7 +62,9 @@ export class StartPlan {
    */
   readonly #templates = new Map<string, VmSpawnRequest>();
   readonly #starting: DesiredReplica[];
-  /** Replicas that can start once `others` have stopped. */
+  /**
+   * The new replicas that cannot start yet. Each waits until the running instances in `others` have stopped.
+   */
   readonly #blocked: { replica: DesiredReplica; others: readonly ListedInstance[] }[] = [];
   /** Names of the services that have a replica whose `pull` step has not finished. */
   readonly #pulling = new Set<string>();

@@ -31,7 +31,10 @@ export interface Setting {
   text: string;
 }
 
-/** An address or name of this machine in a setting. */
+/**
+ * A place in a service's settings, such as an environment variable, that contains an address or host name of
+ * this machine.
+ */
 export interface Mention {
   place: string;
   host: string;
