@@ -53,7 +53,10 @@ export interface Scope {
    * scope, and must not belong to an application that was granted access to Docker's socket.
    */
   requireResource(kind: "volume" | "network" | "secret", name: string): void;
-  /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
+  /**
+   * Checks that the API token may run an image: the token lists the image's repository, or an application in
+   * the token's scope has built the image. Throws `invalid` if the image reference is malformed.
+   */
   requireImage(text: string): void;
   /**
    * Throws `denied` unless the token may use all domains of a request. Ignores malformed domains, because no

@@ -40,8 +40,8 @@ export interface RouteSyncOptions {
 }
 
 /**
- * Updates the proxy's tables, one update at a time; concurrent calls are coalesced. Failures are retried with exponential backoff
- * until disposal.
+ * Updates the proxy's route tables, one update at a time; concurrent calls are coalesced. Failures are
+ * retried with exponential backoff until disposal.
  */
 export class RouteSync implements AsyncDisposable {
   /** Host ports that the latest update could not open. */

@@ -25,7 +25,7 @@ export class Exchanges {
 
   constructor(ctx: Context, options: {
     streams: Streams;
-    /** Returns this node's full state. */
+    /** Returns this node's full gossip state, to be sent to another node in a push/pull exchange. */
     local: (join: boolean) => PushPull;
     merge: Merge;
   }) {

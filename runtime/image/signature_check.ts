@@ -181,7 +181,10 @@ const BUNDLE_TYPE = /^application\/vnd\.dev\.sigstore\.bundle\b/;
  */
 const SIGNATURE_TYPE = /^$|^application\/vnd\.(?:dev\.sigstore\.bundle|dev\.cosign|oci\.empty)\b/;
 
-/** Annotation with the predicate type of a bundle. Not all lists of referrers contain it. */
+/**
+ * OCI annotation with the predicate type of a Sigstore bundle. Not every registry includes it in the list of
+ * an image's referrers.
+ */
 const PREDICATE_ANNOTATION = "dev.sigstore.bundle.predicateType";
 
 /**

@@ -182,7 +182,10 @@ export class Slots {
   /** Number of slots that each client holds. */
   readonly #held = new Map<string | undefined, number>();
 
-  /** `what` names the slots in the error message, such as "exec sessions". */
+  /**
+   * Creates a limit of `max` slots. `what` says in error messages what the slots are for, such as "exec
+   * sessions".
+   */
   constructor(readonly what: string, readonly max: number) {}
 
   get used(): number {

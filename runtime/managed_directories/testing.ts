@@ -19,7 +19,7 @@ export class OpenShell implements AsyncDisposable {
   readonly #input: WritableStreamDefaultWriter<Uint8Array>;
   readonly #output: ReadableStreamDefaultReader<string>;
 
-  /** `start` starts bash with the given options. */
+  /** Starts a bash shell for a test. `start` can replace the function that spawns the process. */
   constructor(start = (options: Deno.CommandOptions) => new Deno.Command("bash", options).spawn()) {
     this.#child = start({ stdin: "piped", stdout: "piped" });
     this.#input = this.#child.stdin.getWriter();

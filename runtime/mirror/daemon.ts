@@ -237,7 +237,7 @@ export class Daemon {
     if (running !== undefined) signalProcess(running.pid, signal);
   }
 
-  /** Stops the daemon until SIGCONT. */
+  /** Pauses the daemon with SIGSTOP, and waits until it has stopped. It continues when it gets SIGCONT. */
   async pause(): Promise<void> {
     await this.signal("SIGSTOP");
     await this.#until(async () => (await this.process())?.isStopped !== false);

@@ -113,7 +113,10 @@ export class Image {
     return await this.#calls.setSynchronous(file.fd, isPossible) && isPossible;
   }
 
-  /** Creates the file atomically and durably. Throws `invalid` and `already-exists`. */
+  /**
+   * Creates the disk image file atomically and durably, and formats it unless `isBlank` is set. Throws
+   * `invalid` for an invalid size, and `already-exists` if the file exists.
+   */
   async create({ sizeBytes, isBlank = false }: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
     checkSize(sizeBytes);
     if (await exists(this.path)) {

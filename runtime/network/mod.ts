@@ -214,8 +214,8 @@ export class ContainerNetworks implements Network {
       writeSysctl: write,
       log: options.log,
     });
-    // The nft table for published ports. It has the family `ip`, because `inet` lacks the statement `dup`,
-    // which its rules need.
+    // The nft table for published ports. It has the family `ip` because its rules use the nft statement
+    // `dup`, which the family `inet` does not support.
     const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
     const uplinks = new ManagedTable({ table: `${tableName(this.#subnet)}_uplinks`, family: "ip", run });
     this.#tables.set("ports", table).set("uplinks", uplinks);

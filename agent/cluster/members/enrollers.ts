@@ -92,7 +92,7 @@ export class Enrollers {
     return this.#leadsTo(memberId, nodeId) || !this.#isRelated(memberId, this.#lineage());
   }
 
-  /** Waits for pending writes. */
+  /** Waits until the list of who enrolled each member has been written to disk. */
   async flush(): Promise<void> {
     await this.#writing.waitForUnlock();
   }

@@ -142,8 +142,9 @@ export class CertificateOrder {
     try {
       return (await client.newOrder(this.#account, { name, replaces })).url;
     } catch (error) {
-      // The authority rejects `replaces` if another authority issued the previous certificate, or if an earlier order has already
-      // replaced that certificate but its result was lost.
+      // Check whether the certificate authority has refused to treat this order as a renewal of the
+      // certificate `replaces`. It does so if another authority issued that certificate, or if an earlier
+      // order has already replaced it but that order's result was lost.
       const isRejected = error instanceof AcmeError && !UNRELATED.has(error.type);
       if (replaces === undefined || !isRejected) throw error;
       log.info(

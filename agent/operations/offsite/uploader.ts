@@ -267,8 +267,8 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Takes snapshots of the volumes that have none yet. Adds the names of the volumes that miss the deadline
-   * to `late`. Returns the errors.
+   * Takes snapshots of the volumes that have none for this offsite backup yet. Adds the names of the volumes
+   * that miss the backup's deadline to `late`. Returns the errors of failed snapshots.
    */
   async #snapshotRest(
     held: readonly NodeVolume[],

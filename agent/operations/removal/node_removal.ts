@@ -17,7 +17,10 @@ import { type NodeContents, planRemoval, remainingNodes, type RemovalPlan } from
 
 /** Time without progress after which a removal stops waiting, in milliseconds. */
 const STALL_MS = 300_000;
-/** Minimum interval between progress reports during one wait, in milliseconds. */
+/**
+ * Minimum interval between progress reports while the removal of a node is waiting for something, in
+ * milliseconds.
+ */
 const REPORT_MS = 2_000;
 /**
  * If the request to remove this node from the cluster gets no response, the node keeps asking whether it was

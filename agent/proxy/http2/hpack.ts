@@ -6,7 +6,7 @@ export type HeaderField = readonly [name: string, value: string];
 
 export interface HeaderLimits {
   maxHeaders: number;
-  /** Maximum total length of all names and values, bytes. */
+  /** Maximum total length of the names and values of all header fields, in bytes. */
   maxHeadBytes: number;
 }
 

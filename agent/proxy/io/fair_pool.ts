@@ -121,7 +121,7 @@ export class PoolSlot implements PoolUser, Disposable {
     this.#ledger?.move(this);
   }
 
-  /** Releases the slot. Idempotent. */
+  /** Returns this slot to its pool. Idempotent. */
   release(): void {
     this.#ledger?.remove(this);
     this.#ledger = undefined;

@@ -81,7 +81,7 @@ export class ProxyKeeper {
     else this.ready.catch(() => {}); // Avoid an unhandled rejection. Code that awaits `ready` still gets the error.
   }
 
-  /** Stops replacing failed processes. Returns the current process. */
+  /** Stops replacing the proxy process when it fails. Returns the current proxy process. */
   async close(): Promise<ProxyProcess | undefined> {
     this.#closing.abort();
     await this.ready?.catch(() => {}); // Ignore a failed start of the proxy process. The code that awaits `ready`, or `#replace`, reports it.

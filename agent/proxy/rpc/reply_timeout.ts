@@ -15,7 +15,10 @@ export interface ReplyTimeout {
   starvedMs?(): number;
 }
 
-/** Calls `onTimeout` once the time for a reply is used up. Returns a function that cancels the timeout. */
+/**
+ * Calls `onTimeout` after `timeoutMs`, not counting the time in which this thread had to wait for a CPU.
+ * Returns a function that cancels the timeout.
+ */
 export function setReplyTimeout(
   onTimeout: () => void,
   { timeoutMs, starvedMs = () => 0 }: ReplyTimeout,

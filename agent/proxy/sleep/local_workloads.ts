@@ -82,7 +82,10 @@ export function dialWorkload({ hostname, port, signal, source }: DialTarget): Pr
 
 /** The requests that wait for a sleeping workload. */
 interface Held {
-  /** Whether {@linkcode LocalWorkloadsOptions.onRequest} was called for the workload. */
+  /**
+   * Whether the agent was already asked to wake the workload, through {@linkcode
+   * LocalWorkloadsOptions.onRequest}.
+   */
   isAsked: boolean;
   /**
    * Resolves with the workload's address once the workload is awake. Rejects with the reason if the workload

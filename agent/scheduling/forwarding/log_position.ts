@@ -21,8 +21,8 @@ export function formatPosition(offset: number, writtenMs?: number): string {
 }
 
 /**
- * Returns whether a position belongs to a log that is older than the log created at `createdMs` (milliseconds
- * since the epoch).
+ * Returns whether a client's read position lies in a container log that is older than the log created at
+ * `createdMs` (milliseconds since the epoch).
  */
 export function precedes(position: string, { createdMs }: Pick<ContainerLog, "createdMs">): boolean {
   return Number(position.split("@")[1] ?? Infinity) < Math.floor(createdMs);

@@ -101,7 +101,8 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       }
       await options.records.merge(records, { isVouched: true });
       await options.keyring.install(keys);
-      // Reject keys that are older than this node's, because a revoked node may know them.
+      // Fail if the received cluster keys are older than this node's. They were not installed, because a
+      // revoked node may know them.
       if (options.keyring.supersedes(keys)) {
         throw new RuntimeError("precondition", "Cannot install keys: this node has newer ones");
       }

@@ -124,7 +124,7 @@ export const CHANGED_MS = 10_000;
 /** First and maximum delay of the exponential backoff after failures, milliseconds. Jitter reduces a delay by up to half. */
 export const REGISTRY_BACKOFF = { firstMs: 1_000, maxMs: 300_000 } as const;
 
-/** Request to the beacon registry. */
+/** Kind of request to the external beacon registry: a health check, or the registration of this node. */
 export type RegistryTask = "health" | "register";
 
 /** State of the connection to the beacon registry. */

@@ -97,7 +97,7 @@ export class PolicyStore implements AsyncDisposable {
    * name, and {@linkcode PolicyError} for an invalid policy.
    */
   async named(name: string): Promise<ParsedPolicy> {
-    // Validated again, because the name becomes part of a path.
+    // Validate the policy's name again here, because it becomes part of a file path.
     if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(name) || name.includes("..")) {
       throw new RuntimeError(
         "invalid",

@@ -142,7 +142,9 @@ export class DockerEngine {
     return hasDockerCommand(io) ? new DockerEngine(io.environment(), () => io.cwd()) : undefined;
   }
 
-  /** Returns the engine's address, such as `unix:///var/run/docker.sock`. The engine need not run. */
+  /**
+   * Returns the Docker engine's address, such as `unix:///var/run/docker.sock`. Docker need not be running.
+   */
   async address(): Promise<string> {
     return (await this.#run(["context", "inspect", "--format={{.Endpoints.docker.Host}}"])).trim();
   }

@@ -368,8 +368,9 @@ export class Failover implements RescheduleView {
     if (this.#isEvicted(this.#best(lost.id)!)) {
       return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
     }
-    // Call this even if the failure is not confirmed yet, because the call starts polling the volume's
-    // mirrors. That polling should run while other nodes are asked to confirm the failure, not afterwards.
+    // Call `isDue` even if the node's failure is not confirmed yet, because the call starts polling the
+    // mirrors of the workload's volumes. That polling should run while other nodes are asked to confirm the
+    // failure, not afterwards.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
     return this.#isConfirmed(lost) && isDue;
   }

@@ -39,11 +39,12 @@ export interface Mention {
   place: string;
   host: string;
   /**
-   * The ports that the setting may refer to. If it has the form `HOST:PORT`, this is that port. Otherwise it
-   * is all ports that other settings configure, such as `DB_PORT=5432`.
+   * The ports of this machine that the service's setting may refer to. If the setting has the form
+   * `HOST:PORT`, this is that port. Otherwise it is all ports that the service's other settings configure,
+   * such as `DB_PORT=5432`.
    */
   ports: number[];
-  /** Whether the setting has the form `HOST:PORT`, so that the port is known. */
+  /** Whether the service's setting names this machine in the form `HOST:PORT`, so that the port is known. */
   isExact: boolean;
 }
 
