@@ -50,7 +50,10 @@ const IMAGE_REF = new RegExp(
 );
 const IMAGE_DIGEST = /^sha256:[0-9a-f]{64}$/;
 
-/** Maximum length of an error's reason, which can quote names and paths of the request. */
+/**
+ * Maximum length of the reason in an error about an invalid spawn request. The reason can quote names and
+ * paths from the request.
+ */
 const MAX_REASON_LENGTH = 400;
 
 const utf8 = new TextEncoder();

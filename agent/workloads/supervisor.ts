@@ -131,7 +131,7 @@ export class Supervisor {
     log.info("workload exited, restarting it", { id, exitCode: ending.exitCode, delayMs });
     this.#context.emit("exited", id, exit);
     this.#restartIn(workload, delayMs);
-    void this.#context.syncRoutes(); // not awaited, because the restart is queued behind this operation
+    void this.#context.syncRoutes(); // Do not await the route update, because the workload's restart is queued behind the current operation.
   }
 
   /**

@@ -1,6 +1,9 @@
 import type { Subject } from "../memberlist/broadcast_queue.ts";
 
-/** Maximum number of remembered event subjects; the least recently used is evicted. */
+/**
+ * Maximum number of subjects for which the latest user event is remembered, so that a newer event about the
+ * same subject can replace a queued one. The least recently used subject is evicted.
+ */
 export const MAX_SUBJECTS = 16_384;
 
 /**

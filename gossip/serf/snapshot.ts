@@ -79,7 +79,10 @@ export class SnapshotLog {
   #bytes = 0;
   #hasLeft = false;
 
-  /** Continues an existing snapshot file: `replay` is its state, `bytes` its size. */
+  /**
+   * Continues an existing Serf snapshot file. `replay` is the state that was read from the file, and `bytes`
+   * is the file's size.
+   */
   constructor(replay: Replay, bytes: number) {
     this.#alive = new Map(replay.alive);
     this.#clocks = { ...replay.clocks };

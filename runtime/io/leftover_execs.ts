@@ -47,8 +47,8 @@ export class LeftoverExecs implements AsyncDisposable {
   }
 
   /**
-   * Finds the leftover processes, and starts killing them in the background. Must be called before this agent
-   * starts any exec process.
+   * Finds the exec processes that an earlier agent has left behind, and starts killing them in the
+   * background. Must be called before this agent starts any exec process.
    */
   start(): void {
     const { root } = this.#options;

@@ -297,7 +297,7 @@ export class ContainerIo implements AsyncDisposable {
   ): Promise<void> {
     const path = this.logPath(id);
     const file = this.#files.get(id) ?? new LogFile(path, { limits: this.#options.limits });
-    const end = options.keepLog ? await file.mark().catch(() => undefined) : undefined; // without a log there is nothing to keep
+    const end = options.keepLog ? await file.mark().catch(() => undefined) : undefined; // Find the end of the log. If the log cannot be read, there is nothing to keep.
     if (end !== undefined && (options.keepLog === true || end.offset > 0)) {
       await this.#ended?.keep(id, path, parseLogOwner(options.labels?.[LOG_OWNER_LABEL]));
       void this.#sweep();

@@ -166,7 +166,7 @@ export class NbdClient implements Disposable {
     }
   }
 
-  /** Sends a request at offset 0, and waits for the reply. */
+  /** Sends an NBD request for `bytes` bytes at offset 0, and waits for the reply. */
   async #request(command: number, { bytes }: { bytes: number }): Promise<void> {
     await this.#send(encodeRequest(command, { bytes }));
     await this.#reply(command === COMMAND.read ? bytes : 0);

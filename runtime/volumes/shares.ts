@@ -143,7 +143,8 @@ export class Shares {
     const paths = (await directories(dir)).map((name) => `${dir}/${name}`);
     const [program, ...args] = [...UNMOUNT_LAZILY, ...paths];
     if (paths.length > 0) await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
-    // Not recursive: if a share is still mounted, the removal must fail instead of deleting the share's files.
+    // Do not remove the directory recursively. If a network share is still mounted in it, the removal must
+    // fail instead of deleting the share's files.
     await Deno.remove(dir).catch(ignoreMissing);
   }
 

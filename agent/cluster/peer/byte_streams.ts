@@ -164,7 +164,7 @@ class OpenedStream implements ByteStream {
       try {
         await this.write(part);
       } catch {
-        return; // the connection was lost
+        return; // Stop sending, because the connection was lost.
       }
     }
   }

@@ -373,7 +373,10 @@ export class Http1Connection implements Connection, Watched {
     this.#watch();
   }
 
-  /** Reads ahead while a request is served, to receive the next request or detect a disconnect. */
+  /**
+   * Keeps reading from the client while its request is served, to receive the next request or detect a
+   * disconnect.
+   */
   #watch(): void {
     this.source.readAhead().then(this.#onWatched, this.#onClientFailed);
   }

@@ -7,7 +7,8 @@ export class StreamSlots implements Occupant {
   #isClosed = false;
 
   /**
-   * `cut` closes the connection with all streams. It is called if a stream is evicted or cannot get a slot.
+   * `cut` closes the HTTP/2 connection with all of its streams. It is called if one of the streams is evicted
+   * from the worker's stream pool, or cannot get a slot in that pool.
    */
   constructor(
     private readonly options: { context: Pick<WorkerContext, "streams" | "counters">; client: ClientInfo },

@@ -3,7 +3,7 @@ import type { Destination, RouteChanges, RouteGroup } from "../types.ts";
 /** Key of the default route group, for routes that belong to no other group. */
 export const UNGROUPED = "";
 
-/** Returns the routes, outages and services of a group. */
+/** Returns the routes, outages and services of a route group as one list. */
 export function destinationsOf({ routes, outages = [], services = [] }: RouteGroup): Destination[] {
   return [...routes, ...outages, ...services];
 }

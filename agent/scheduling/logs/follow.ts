@@ -106,8 +106,8 @@ class Following implements AsyncDisposable {
         !this.#options.core.isStopped(source.id);
       if (!source.isActive && !isUnread) continue;
       const follower = this.#followers.get(key) ?? { source, range: this.#startOf(source), state: "due" };
-      // Start reading a log again although it had ended. The workload can get a new container on the same
-      // node, for example after a failed update.
+      // Read a log again even if it had ended before. The workload can get a new container on the same node,
+      // for example after a failed update.
       if (follower.state === "ended") follower.state = "due";
       this.#followers.set(key, follower);
     }

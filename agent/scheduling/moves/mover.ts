@@ -371,7 +371,10 @@ interface GroupMoveOptions extends PlaceMoved {
  * peers before it is healthy, so its data must move back with it if the move fails.
  */
 class GroupMove {
-  /** Id of the node to which the volumes have most recently moved. Undefined if they have not moved. */
+  /**
+   * Id of the node to which the volumes of this group of workloads have most recently moved. Undefined if
+   * they have not moved.
+   */
   nodeId: string | undefined;
   readonly #cluster: MoveOperations;
   readonly #options: GroupMoveOptions;

@@ -131,7 +131,7 @@ const MEBIBYTE = 1_048_576;
 interface Offered {
   candidate: PlacementCandidate;
   offer: Offer | undefined;
-  /** Policy score; 0 without a policy. */
+  /** The score that the placement policy gives this node; 0 without a policy. */
   policyScore: number;
   /** Breaks ties between nodes that are equally suited to run the workload. Lower is better. */
   turn: number;

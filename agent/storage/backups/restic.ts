@@ -74,7 +74,7 @@ export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "o
 export interface ResticResult {
   /** Whether restic could read all files. */
   isComplete: boolean;
-  /** Ids of the snapshots that this run has written. */
+  /** Ids of the snapshots that this run of restic has written. */
   snapshots: readonly string[];
   /** Standard output of restic. */
   output: string;

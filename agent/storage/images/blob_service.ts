@@ -110,7 +110,8 @@ export class Fetchers {
    */
   start(image: string, nodeId: string): string[] {
     const nodes = this.#images.get(image) ?? [];
-    // Reinserted at the end, so that the first entry is the least recently used one.
+    // Delete the entry and insert it again below, so that the map's first entry is always the least recently
+    // used one.
     this.#images.delete(image);
     if (this.#images.size >= MAX_FETCHED_IMAGES) this.#images.delete(this.#images.keys().next().value!);
     this.#images.set(image, nodes);

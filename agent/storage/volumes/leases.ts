@@ -56,8 +56,8 @@ interface Lease {
   name: string;
   copy: VolumeCopy;
   /**
-   * Whether this node must hold a lease to use the volume. It is set before, and cleared after, the volume's
-   * replicated state says so.
+   * Whether this node must hold a lease to use the volume. The flag is set before the volume's replicated
+   * state starts to require a lease, and cleared only after that state no longer requires one.
    */
   isLeased: boolean;
   /**

@@ -198,7 +198,10 @@ function leadsElsewhere({ path, realPath }: DeclaredPath): boolean {
   }
 }
 
-/** Throws {@linkcode CommandError} if a mount's new target is missing, or needs a different kind of mount. */
+/**
+ * Throws {@linkcode CommandError} if the path to which a bind mount's source now resolves is missing, or
+ * needs a different kind of mount.
+ */
 function requireUsable({ declared, resolved: { realPath } }: Relink, { action }: Context): void {
   const refuse = (reason: string) => {
     const mount = `service "${declared.service}" mounts ${declared.path}, which now leads to ${realPath}`;

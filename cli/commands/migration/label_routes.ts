@@ -24,7 +24,10 @@ export interface LabeledContainer {
 export interface LostRoutes {
   site: string;
   proxy: string;
-  /** Name of the project that stays in Docker. It equals either `site` or `proxy`. */
+  /**
+   * Name of the project that stays in Docker: either the project with the routed container (`site`), or the
+   * one with the reverse proxy (`proxy`).
+   */
   staying: string;
   /** Traefik's rules or Caddy's site addresses, as the labels give them. */
   routes: string[];

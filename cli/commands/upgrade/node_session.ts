@@ -33,7 +33,7 @@ export interface Description {
 
 /** Output of `node prepare-upgrade`. */
 export interface Preparation {
-  /** Version and commit of the new file. */
+  /** Version and commit of the executable or package to which the node will be upgraded. */
   version: string;
   /** Whether the node already has the new version installed. */
   isDone: boolean;

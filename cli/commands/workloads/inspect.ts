@@ -10,7 +10,7 @@ import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./list.ts";
 import { resolveName } from "../project.ts";
 
-/** Maximum length of a value in the output without `--json`. */
+/** Maximum length of a value that `hypercore inspect` prints without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;
 
 /** Maximum number of incidents that `hypercore inspect` shows. */

@@ -55,7 +55,7 @@ interface Options {
  */
 export class Relay {
   readonly daemon: Daemon;
-  /** Shortest time that a probe of the peer has taken, in milliseconds. */
+  /** Shortest round-trip time that a probe of the mirror has measured, in milliseconds. */
   roundTripMs = Infinity;
   readonly #context: CopyContext;
   readonly #options: Options;

@@ -132,7 +132,7 @@ export class MemoryPrimary implements Primary {
     }
   }
 
-  /** Makes the mount look as if release 0.4.0 had made it. */
+  /** Clears the simulated mount's `dataMode`, so that it looks as if release 0.4.0 had mounted the volume. */
   forgetDataMode(): void {
     this.#requireMount().dataMode = undefined;
   }

@@ -4,7 +4,9 @@ import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 
-/** How often the list is refreshed to show new scheduled backups, in milliseconds. */
+/**
+ * How often the list of an application's backups is refreshed to show new scheduled ones, in milliseconds.
+ */
 const REFRESH_MS = 30_000;
 
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */

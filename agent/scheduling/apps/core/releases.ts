@@ -102,7 +102,8 @@ export function survivorsOf(
   instances: Iterable<Pick<ListedInstance, "workload">>,
 ): ServiceRelease[] {
   if (serving !== "") return [];
-  // Unlike the template, the spawn request of a running replica includes the volumes that its image declares.
+  // Look at the replicas' spawn requests as well as the services' templates. Only a spawn request includes
+  // the volumes that the image declares.
   const requests = new Map(Array.from(instances, ({ workload }) => [workload.id, workload.sourceRequest]));
   return services.filter(({ service, replicaIds }) =>
     [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>

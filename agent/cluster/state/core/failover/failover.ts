@@ -480,7 +480,8 @@ export class Failover implements RescheduleView {
       create(VmSpawnRequestSchema, {
         ...request,
         replica,
-        // Use the later expiry, because the time to live may have been extended after the request was stored.
+        // Use the later of two expiry times: the one in the stored spawn request, and the one that the
+        // workload's instances report. The time to live may have been extended after the request was stored.
         expiresAtMs: instances.expiresAtMs(id) > request.expiresAtMs
           ? instances.expiresAtMs(id)
           : request.expiresAtMs,
