@@ -206,7 +206,8 @@ export function splitEntry(entry: string): { application?: string; what: string 
 }
 
 /**
- * Parses an entry that allows a host path for all workloads. Returns undefined for other kinds of entries.
+ * Parses an allowlist entry that allows a host path for all workloads. Returns undefined for other kinds of
+ * entries.
  */
 export function allowedPath(entry: string): AllowedPath | undefined {
   const [, path, access = "rw"] = /^(\/.*?)(?::(ro|rw|suid))?$/.exec(entry) ?? [];
@@ -246,8 +247,8 @@ export function shareEntry(address: string): string {
 }
 
 /**
- * Returns whether an entry, without its `app:NAME:`, applies to all nodes. Such entries are stored in the
- * cluster's records instead of the allowlist's file.
+ * Returns whether an allowlist entry applies to all nodes. `what` is the entry without its prefix
+ * `app:NAME:`. Such entries are stored in the cluster's records, not in the node's allowlist file.
  */
 export function isClusterGrant(what: string): boolean {
   return what === DOCKER_SOCKET || (what.startsWith(SHARE) && what !== SHARE);

@@ -231,7 +231,10 @@ export class NodeAddresses implements AsyncDisposable {
     for (const listener of this.#listeners) listener();
   }
 
-  /** Logs the configured addresses that have disappeared or come back. Returns whether any has come back. */
+  /**
+   * Logs each IP address from the agent's flags that the machine has lost or regained. Returns whether any
+   * was regained.
+   */
   #checkFixed({ addresses }: MachineNetwork): boolean {
     let hasReturned = false;
     for (const fixed of this.#fixed) {

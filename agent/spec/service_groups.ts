@@ -45,8 +45,8 @@ export interface ServiceDependencies {
 /** Looks up which services write to a volume. Works even on a node that does not run any of them yet. */
 export interface VolumeWriters {
   /**
-   * Returns the volume's {@linkcode writerCount} across all applications, and whether any application that
-   * mounts it is being rolled out.
+   * Returns the number of replicas, in all applications, that mount the volume writable. Also returns whether
+   * any application that mounts the volume is being rolled out.
    */
   writersOf(volume: string): { count: number; isRollingOut: boolean };
 }

@@ -124,7 +124,7 @@ export interface WorkloadManagerOptions {
   routes: (own: OwnRoutes) => RouteUpdate;
 }
 
-/** Events that the metrics count. */
+/** Events of the workload manager that are counted in Prometheus metrics. */
 export type Observation =
   | { kind: "spawn"; durationMs: number; outcome: "ok" | "failed" }
   | { kind: "restart" }

@@ -70,7 +70,7 @@ export interface ScheduleJson {
   lastRunAt?: string;
   /** Status of the last run's workload, or "missed"; absent if the workload was removed. */
   lastStatus?: string;
-  /** Why the last run was missed. */
+  /** Why the schedule's last run was missed. */
   lastProblem?: string;
   createdBy?: string;
 }

@@ -170,7 +170,10 @@ export class TaskNamespace implements AsyncDisposable {
     return { ...mounted, mounts: [...mounted.mounts!, ...systemMounts], annotations };
   }
 
-  /** Starts mounting the layers and directories of a spec, and returns a spec that uses these mounts. */
+  /**
+   * Starts mounting a container's image layers and host directories, and returns an OCI spec that uses these
+   * mounts.
+   */
   #mount(
     original: Record<string, unknown>,
     { snapshot, ...options }: {

@@ -100,7 +100,7 @@ export function isImageType(artifactType: string): boolean {
   return CONFIG_TYPES.has(artifactType);
 }
 
-/** Parses an index. Throws `invalid`. */
+/** Parses an OCI image index, and returns the descriptors of its manifests. Throws `invalid`. */
 export function parseIndex(bytes: Uint8Array, image: string): Descriptor[] {
   const object = parseJson(bytes, `index of image "${image}"`);
   const entries = array(object.manifests, `index of image "${image}"`, "manifests");

@@ -118,9 +118,9 @@ export class NodeMemory implements MemoryGauge {
   }
 
   /**
-   * Sets the containers' shared limit to the sum of their usage, the free memory, and the usage of large
-   * programs outside of containers. The limit is never lowered so far that the kernel would kill a process.
-   * Throws Deno's errors.
+   * Adjusts the memory limit that all containers share. The new limit is the sum of their usage, the free
+   * memory, and the usage of large programs outside of containers. It is never lowered so far that the kernel
+   * would kill a process. Throws Deno's errors.
    */
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();

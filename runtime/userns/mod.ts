@@ -80,7 +80,7 @@ export class UserNamespaces {
     }
   }
 
-  /** Returns the directory below which {@linkcode mount} creates the mounts of a container. */
+  /** Returns the directory below which {@linkcode mount} creates a container's ID-mapped mounts. */
   mountDir(id: string): string {
     return `${this.#dir}/${id}`;
   }

@@ -306,8 +306,8 @@ async function manageKeys(options: AdminServiceOptions, { operation, key }: Mana
 /** Throws `not-found` if no member has this gossip key, so that the removal of a mistyped key does not appear to succeed. */
 async function checkHeld(membership: SerfMember, key: string): Promise<void> {
   if (membership.keys.some((each) => each.toBase64() === key)) return;
-  // This node does not have the key, but other members may still have it after an incomplete removal. Ask
-  // them.
+  // This node does not have the gossip key, but other members may still have it after an incomplete removal.
+  // Ask them.
   const { keys } = await membership.manageKeys("list");
   if (keys.has(key)) return;
   throw new RuntimeError("not-found", "Cannot remove the gossip key: no member that responds has this key");

@@ -76,7 +76,7 @@ export async function openArchive(
 /** The files that a tar archive made from a backup is expected to contain. */
 interface Contents {
   top: SnapshotFile;
-  /** Number of entries, including `top`. */
+  /** Number of files and directories in the archive, including the top one (`top`). */
   count: number;
   sizeBytes: number;
   /**

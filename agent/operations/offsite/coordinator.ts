@@ -537,8 +537,8 @@ async function stageApplications(
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];
     }));
-    // The nodes with the application's volumes take their snapshots in synchronized rounds. Start counting
-    // the backup's deadline only at the first round, when all of these nodes are ready.
+    // Start counting the backup's deadline only once all nodes with the application's volumes are ready.
+    // `onRound` signals that, because these nodes take their snapshots in synchronized rounds.
     const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
     const work = (signal: AbortSignal) => runInLockstep(tasks, { connect, onRound: () => onRound(), signal });
     // Ignore errors that occur after the backup's deadline. The node on which the snapshot fails logs the

@@ -23,8 +23,8 @@ export class Zone {
   readonly book: AddressBook;
   readonly #byOwner: ReadonlyMap<string, NetworkMember[]>;
   /**
-   * Members by id and by default host name. During an update, the old and the new replica have the same host
-   * name.
+   * The workloads in this DNS zone, by id and by default host name. During an update, the old and the new
+   * replica have the same host name.
    */
   readonly #byHost = new Map<string, NetworkMember[]>();
   readonly #byName = new Map<string, NetworkMember[]>();

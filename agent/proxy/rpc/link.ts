@@ -30,7 +30,10 @@ export interface Transport {
   close(reason: string): void;
 }
 
-/** The callbacks through which a transport reports to the link. */
+/**
+ * The callbacks through which a transport tells its RPC link about a received message, or about the end of
+ * the connection.
+ */
 export interface Receiver {
   onMessage(message: Message): void;
   onEnd(reason: string): void;

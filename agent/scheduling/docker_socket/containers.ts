@@ -74,7 +74,10 @@ export class Containers {
    * slow.
    */
   readonly #described = new Map<string, Description[]>();
-  /** The port that each owner's image exposes. It is remembered while the owner's container is being replaced. */
+  /**
+   * The port that the image of each service or standalone workload exposes. It is remembered while the
+   * container is being replaced.
+   */
   #imagePorts = new Map<string, number>();
 
   constructor(options: ContainersOptions) {

@@ -153,8 +153,8 @@ export class Selection {
   }
 
   /**
-   * Returns the name under which a log's lines are sent. Returns undefined if the log is not selected, or
-   * this client may not read it.
+   * Returns the workload or replica name with which a log's lines are labeled for the client. Returns
+   * undefined if the client has not asked for this log, or may not read it.
    */
   nameOf(log: OwnedLog): string | undefined {
     const { apps, scope } = this.#options;

@@ -183,7 +183,8 @@ export class Placer {
       const pinned = await pinIfPrivileged(request, { images, imageRecords, signal: options.signal });
       const { nodeId, response } = await this.place(pinned, { ...options, id });
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
-      // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
+      // Release the locks on the workload's name, domains, volumes and ports without waiting. A late release
+      // is harmless, because the locks only keep conflicting workloads from being spawned.
       for (const lock of locks) void lock.release(nodeId);
       if (!given.isListed && !isScheduled && Object.keys(given.labels).length > 0) {
         response.warnings.push(

@@ -40,7 +40,8 @@ sub extend {
   return $mode == 0 && $offset == 0 && -f $file && -z _ && truncate $file, $length;
 }
 
-# Reports whether a write would put zeros inside the file's length. restic writes each range once, so that range is still a hole.
+# Reports whether one of restic's writes consists of zeros and lies within the file's current length. Such a
+# write can be skipped: restic writes each range only once, so the range is still a hole.
 sub is_hole {
   my ($file, $address, $length, $offset) = @_;
   return 0 unless $length == $blob_bytes && -f $file && (-s _) >= $offset + $length;

@@ -95,7 +95,7 @@ export class ImageGarbage {
   /** The highest free space seen since {@linkcode reclaimIfLow} last searched for unused images. */
   #mostFree: DiskAmount = { bytes: Infinity, inodes: Infinity };
   #isSeeking = false;
-  /** Whether the current search has found unused images to delete. */
+  /** Whether unused images are being deleted to free disk space. */
   #isDeleting = false;
 
   constructor(options: ImageGarbageOptions) {

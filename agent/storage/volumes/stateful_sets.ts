@@ -22,8 +22,8 @@ export interface SetReplica {
 }
 
 /**
- * One member of a stateful set: replicas that stop together, usually because they share data. Includes the
- * replicas of all given revisions.
+ * One member of a stateful set, such as one etcd instance. It consists of replicas that stop together,
+ * usually because they share data, and can include replicas of several revisions.
  */
 export type SetMember = readonly SetReplica[];
 

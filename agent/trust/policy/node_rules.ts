@@ -171,7 +171,7 @@ function limitCheck(limit: Limit, bound: number, refusesUnknown: boolean): NodeC
   const allowed = `${sign < 0 ? "at most" : "at least"} ${bound}${unit} is allowed`;
   return (node) => {
     const value = valueOf(node);
-    // NaN counts as unknown.
+    // Treat a node's value as unknown if it is missing or NaN.
     if (value === undefined || Number.isNaN(value)) {
       return refusesUnknown ? { rule, reason: `${what} is not known, ${allowed}` } : undefined;
     }

@@ -118,7 +118,7 @@ export class HealthSchedule {
     this.#launchedMs = nowMs;
   }
 
-  /** Records the result of a check. Ignores the results of canceled checks. */
+  /** Records the result of a health check. Ignores the results of canceled checks. */
   finish(check: number, { outcome, reason }: CheckResult, nowMs: number): void {
     if (check !== this.#checks || this.#checkingMs === undefined) return;
     const isInStartPeriod = this.#checkingMs - this.#startedMs < this.#timing.startPeriodMs;

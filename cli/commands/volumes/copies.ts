@@ -27,8 +27,8 @@ export async function volumeSet(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  // Show the progress of all volumes, because the volumes that are used together with this one change too,
-  // and their resyncs run one after another.
+  // Show the progress of all volumes, not just this one. The new settings also apply to the volumes that are
+  // used together with it, and their resyncs run one after another.
   await using _progress = showProgress(api, { io, kinds: ["conversion", "catch-up"] });
   const request = { name, copies, minCopies, sizeBytes, snapshots };
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)

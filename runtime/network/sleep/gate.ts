@@ -73,7 +73,10 @@ export interface GateOptions {
    * retransmission.
    */
   countsFromFirstPacket?: boolean;
-  /** Updates the firewall rules, and then reads the activity that the kernel has recorded. */
+  /**
+   * Updates the firewall rules, and then reads the kernel's record of the traffic that it has forwarded to
+   * the workload.
+   */
   measure(): Promise<ForwardedActivity>;
   /** Returns the subset of the TCP ports on which the workload listens. Never throws. */
   probe(ports: readonly number[], isIpv6: boolean): Promise<number[]>;

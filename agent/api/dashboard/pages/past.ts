@@ -17,7 +17,7 @@ export function mergeEvents(
 
 /** The incidents that one failure has caused in different applications. */
 export interface Episode {
-  /** Headline of the episode, such as "n1 failed". */
+  /** Headline for this group of incidents, such as "n1 failed". */
   title: string;
   startedAtMs: number;
   /**

@@ -45,7 +45,7 @@ export class Witnesses {
     this.#random = random;
   }
 
-  /** Number of failed nodes for which responses are tracked. */
+  /** Number of nodes whose failure this node has asked other nodes (witnesses) to confirm. */
   get size(): number {
     return this.#cases.size;
   }
