@@ -29,7 +29,10 @@ export interface AllowlistOptions {
   allowedDevices?: readonly string[];
 }
 
-/** Name of the allowlist's file in the data directory. */
+/**
+ * Name of the file in the data directory that lists what workloads may access on this node, such as host
+ * paths and devices.
+ */
 export const ALLOWLIST_FILE = "allowed";
 
 /** The allowlist entry that gives an application access to the read-only Docker API. */

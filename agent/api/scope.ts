@@ -158,7 +158,10 @@ class TokenScope implements Scope {
     return users.length > 0 && !users.some((each) => this.covers(each));
   }
 
-  /** Returns the applications that use a resource, and whose names match the start of the resource's name. */
+  /**
+   * Returns the applications that use the volume, network or secret `name`, and whose own names match the
+   * start of `name`.
+   */
   #namesakeUsers(name: string): string[] {
     const { apps } = this.#view;
     const words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);

@@ -58,7 +58,8 @@ export class LaterSubsystems {
     this.#node = node;
   }
 
-  // Workloads run before the cluster subsystems open, so the following calls have a fallback for that time.
+  // Workloads already run before the cluster's subsystems have opened. The following callbacks therefore also
+  // work while those subsystems are missing.
 
   /** Publishes this node's state, and notifies the DNS server that the workloads have changed. */
   readonly onChange = () => {

@@ -66,7 +66,7 @@ export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" |
     if (!(error instanceof PathError)) throw error;
     if (error.errno === ENOSYS || error.errno === EPERM) return openUnpinned(realPath);
     if (error.errno === ELOOP) throw replacedByLink(realPath);
-    Deno.lstatSync(realPath); // repeats the access only to throw the matching Deno error class, such as NotFound
+    Deno.lstatSync(realPath); // Access the path again with Deno, so that the failure is thrown as Deno's own error class, such as NotFound.
     throw error;
   }
 }

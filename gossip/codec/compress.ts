@@ -137,8 +137,8 @@ export class LzwDecoder {
   readonly #stack = new Uint8Array(MAX_CODE + 1);
 
   /**
-   * Returns the decoded bytes. Throws {@linkcode DecodeError} on invalid codes, a missing end code, or more
-   * than `limit` bytes of output.
+   * Decompresses LZW data. Throws {@linkcode DecodeError} on invalid codes, a missing end code, or more than
+   * `limit` bytes of output.
    */
   decode(input: Uint8Array, limit: number): Uint8Array {
     let out = new Uint8Array(Math.min(limit, Math.max(64, input.length * 4)));

@@ -43,7 +43,7 @@ export interface QueueOptions {
   onEnd?(end: BroadcastEnd): void;
 }
 
-/** Options for selecting the broadcasts of a packet. */
+/** Options for selecting which queued gossip messages to put into a packet. */
 export interface PickOptions {
   /** Number of bytes that the packet needs for each message, in addition to the message itself. */
   overhead: number;

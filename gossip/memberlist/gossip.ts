@@ -130,7 +130,10 @@ export class Gossiper {
     }
   }
 
-  /** Returns the number of nodes in a gossip round: as configured, or more if many messages are queued. */
+  /**
+   * Returns how many nodes to send gossip to in each round: the configured number, or more if many messages
+   * are queued.
+   */
   #fanout(): number {
     const { gossipNodes, gossipIntervalMs } = this.#ctx.config;
     const waiting = this.queue.size + this.#ctx.delegate.queued().size;

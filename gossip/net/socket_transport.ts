@@ -177,7 +177,7 @@ export const MAX_KNOWN_SOURCES = 8_192;
 export class KnownSources {
   readonly #known = new Map<string, Endpoint>();
 
-  /** Number of cached addresses. */
+  /** Number of packet source addresses whose parsed form is cached. */
   get size(): number {
     return this.#known.size;
   }

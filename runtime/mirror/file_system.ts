@@ -116,7 +116,9 @@ export class FileSystem {
     this.#files = `${dir}/files`;
   }
 
-  /** The mount point, and the directory in it that has the volume's files. */
+  /**
+   * The file system's mount point (`root`), and the directory in it that has the volume's files (`files`).
+   */
   get paths(): { root: string; files: string } {
     return { root: this.#root, files: `${this.#root}/${FILES}` };
   }

@@ -181,8 +181,8 @@ export class PortForwarding {
   }
 
   /**
-   * Updates the IPv6 rules when servers start or stop listening on IPv6. Call it periodically. It does
-   * nothing until a server is due for a check. Throws `failed`.
+   * Updates the IPv6 rules of published ports when containers start or stop listening on IPv6. Call it
+   * periodically. It does nothing until a container's port is due for a check. Throws `failed`.
    */
   async followListeners(): Promise<void> {
     // Check which containers listen on IPv6 without holding the lock of the port rules. The check can start a

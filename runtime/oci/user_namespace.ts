@@ -3,7 +3,7 @@ import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import { ALL_GROUPS } from "./spec.ts";
 import type { SpecUser } from "./user.ts";
 
-/** The fields of a spec that depend on the user namespace. */
+/** The fields of an OCI runtime spec that depend on the container's user namespace. */
 interface Spec {
   process?: { user?: Partial<SpecUser> };
   linux?: {

@@ -43,7 +43,10 @@ export class MetricsStore {
     this.#onLoaded = onLoaded;
   }
 
-  /** Discards all data. Call it after the connection was interrupted, because the data is outdated then. */
+  /**
+   * Discards all metrics. Call it after the connection to the agent was interrupted, because they are
+   * outdated then.
+   */
   clear(): void {
     this.nodes.clear();
     this.#histories.clear();

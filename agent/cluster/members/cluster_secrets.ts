@@ -9,7 +9,10 @@ export const SECRETS_FILE = "cluster.keyring";
  * key, which can be shorter.
  */
 const SECRET_BYTES = 32;
-/** Maximum number of secrets: the current one and, during a rotation, the previous one. */
+/**
+ * Maximum number of shared cluster secrets that a node keeps: the current one and, during a rotation, the
+ * previous one.
+ */
 export const MAX_SECRETS = 2;
 
 /** Content of the secrets file. The current secret is the first one. */

@@ -11,7 +11,10 @@ const READ_BYTES = 64 << 10;
 type Filter = (object: object) => boolean;
 
 export interface LineFileOptions {
-  /** Returns the file size in bytes above which `shrink` replaces the content. Called after each write. */
+  /**
+   * Returns the maximum size of the file, in bytes. Called after each write. A larger file is rewritten with
+   * only the lines that `shrink` returns.
+   */
   maxBytes: () => number;
   /** Returns the lines to keep when the file is too large. `read` returns the file's current entries. */
   shrink: (read: () => Promise<object[]>) => Promise<string[]>;

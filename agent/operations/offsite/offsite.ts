@@ -428,7 +428,7 @@ function isSameAccess(a: Target, b: Target): boolean {
  * a restic repository. A missing directory is not created, because it often means that a disk is not mounted.
  */
 async function requireDirectory(url: string, dataDir: string): Promise<void> {
-  const path = await Deno.realPath(url).catch(() => undefined); // the directory does not exist
+  const path = await Deno.realPath(url).catch(() => undefined); // `path` is undefined if the directory does not exist.
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
     ? "it is not a directory on this node; create or mount it first"
     : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)

@@ -30,7 +30,7 @@ export class TestRelay implements AsyncDisposable {
     this.#flowing = Promise.withResolvers();
   }
 
-  /** Closes all connections. */
+  /** Closes all connections that pass through this test relay. */
   cut(): void {
     for (const pair of this.#pairs) pair.forEach(closeQuietly);
   }

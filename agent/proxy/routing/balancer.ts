@@ -9,7 +9,10 @@ export const MAX_RETRY_MS = 30_000;
 export interface Load {
   /** Number of requests and relayed connections in progress. */
   inFlight: number;
-  /** Number of consecutive ejections; 0 if the replica is not ejected. */
+  /**
+   * Number of consecutive times that the load balancer has ejected the replica for being unreachable; 0 if it
+   * is not ejected.
+   */
   failures: number;
   /** Time of the next retry of an ejected replica, milliseconds on the clock of {@linkcode BalancerOptions.now}. */
   retryMs: number;

@@ -141,8 +141,8 @@ export class RouteTable {
   }
 
   /**
-   * Reports whether a route is still current: it came from this table, and the route's group has not been
-   * replaced since.
+   * Reports whether a route is still current, which means that this table still lists the route's upstream
+   * for the same workload and host port.
    */
   isCurrent({ hostPort, id, upstream }: Route): boolean {
     const current = this.byId(hostPort, id);

@@ -118,7 +118,10 @@ export class LocalWorkloads {
     this.#waits = new FairPool(options.limits.maxHeldRequests);
   }
 
-  /** Returns the counters of the workload with this IP address. */
+  /**
+   * Returns the object that tracks the activity of the local workload with this IP address. Creates it if
+   * necessary.
+   */
   of(address: string): LocalWorkload {
     const current = this.#currentOf(address);
     let workload = this.#workloads.get(current);

@@ -539,7 +539,10 @@ export class Exchange {
     }, graceMs);
   }
 
-  /** Aborts the exchange, because the client has disconnected or the client's connection is being closed. */
+  /**
+   * Aborts the request to the upstream, because the client has disconnected or the client's connection is
+   * being closed.
+   */
   abort(): void {
     this.#clientError ??= CLIENT_GONE;
     this.#connecting?.abort();

@@ -55,7 +55,7 @@ export class HealthChecks implements AsyncDisposable {
    * before they count as healthy, by workload id.
    */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
-  /** Pending disposals of health watches, with the ids of their workloads. */
+  /** The health checks that are still shutting down, each with the id of its workload. */
   readonly #ending = new Map<Promise<void>, string>();
 
   constructor(options: HealthChecksOptions) {

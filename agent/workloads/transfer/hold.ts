@@ -154,7 +154,8 @@ export function giveWorkload(
       releaseHold(context, id, successor);
       throw error;
     }
-    // The stop of the workload is queued behind this operation, so it must not be awaited here.
+    // Stop the moved workloads in the background. Each stop is queued behind the current operation, so
+    // awaiting it here would deadlock.
     for (const each of members) {
       dropHold(each);
       context.background(

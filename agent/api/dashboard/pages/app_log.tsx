@@ -22,8 +22,8 @@ export function AppLog(
     onChoose: (choice: LogChoice) => void;
   },
 ) {
-  // Also list the selected service. It may have been selected through an incident, and have been removed from
-  // the application since.
+  // Include the selected service in the menu even if the application no longer has it. The user may have
+  // selected it through an incident from before its removal.
   const services = [...new Set([...app.services.map(({ name }) => name), service])].filter(Boolean);
   return (
     <LogView cluster={cluster} name={service === "" ? app.name : `${app.name}/${service}`} untilMs={untilMs}>

@@ -63,7 +63,10 @@ export const SLOW_PULL_MS = 1_000;
  * cluster. Without this delay, all members would fetch a new record from its writer at the same time.
  */
 export const PULL_SPREAD_MS = 2;
-/** Upper limit of the jitter before a transfer, regardless of the cluster's size, in milliseconds. */
+/**
+ * Maximum random delay before this node fetches records from another member, regardless of the cluster's
+ * size, in milliseconds.
+ */
 export const PULL_SPREAD_MAX_MS = 3_000;
 /**
  * Base delay of the exponential backoff after failed transfers, in milliseconds. Retry n waits 2^n times this

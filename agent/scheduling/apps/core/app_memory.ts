@@ -200,8 +200,9 @@ export class AppMemory {
   }
 
   /**
-   * Reports whether a step must be delayed. A failed step is delayed until its backoff ends, a successful one until its effect is
-   * visible in the cluster's state. Schedules an evaluation for the end of the delay.
+   * Reports whether a rollout step, such as starting a replica, must not be repeated yet. A failed step waits
+   * until its backoff ends, a successful one until its effect is visible in the cluster's state. Schedules a
+   * new evaluation of the application for the end of the wait.
    */
   isBackingOff(step: string, nowMs: number): boolean {
     const retryMs = this.failureOf(step)?.retryMs ?? 0;

@@ -50,8 +50,8 @@ export function checkAuthor(
 }
 
 /**
- * Throws `denied` if a client with a token defines, changes or starts a service that mounts more than it did
- * in root's latest deployment.
+ * Throws `denied` if a client with an API token defines, changes or starts a service that would mount more
+ * than it did when the root user last deployed the application.
  */
 export function checkReleases(
   name: string,

@@ -402,7 +402,10 @@ export class FetchPlan {
   readonly #times = new TimerHeap();
   /** Ids of the nodes whose state is due to be fetched, in the order in which the fetches start. */
   readonly #ready = new Set<string>();
-  /** Running fetches by node id, in order of their start. The first one is the next to time out. */
+  /**
+   * The fetches of other nodes' states that are in progress, by node id, in order of their start. The first
+   * one is the next to time out.
+   */
   readonly #underWay = new Map<string, Need>();
 
   constructor(random: Random) {

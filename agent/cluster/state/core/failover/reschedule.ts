@@ -362,7 +362,7 @@ type Reschedule = ClusterEffect & { kind: "reschedule" };
 interface Evacuation {
   effect: Reschedule;
   askedMs: number;
-  /** Time of the next attempt. Infinity while an attempt is in progress. */
+  /** Time of the next attempt to reschedule the workload. Infinity while an attempt is in progress. */
   dueMs: number;
   failures: number;
   /**
