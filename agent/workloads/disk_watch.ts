@@ -332,8 +332,8 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Stops workloads in the background. `makeSpace` is called once none of them is running, before their
-   * outcomes are stored.
+   * Stops, in the background, workloads that use too much of the disk. `makeSpace` frees disk space. It is
+   * called once none of these workloads is running, and before their final status is written to disk.
    */
   #stop(stops: readonly { id: string; reason: string }[], makeSpace?: () => Promise<void> | undefined): void {
     const { log, ballast } = this.#context.options;

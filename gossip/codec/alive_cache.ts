@@ -102,8 +102,8 @@ export class AliveCache {
     const own = this.#keep(bytes, start, end);
     const message = decodeAlive(this.#reader.reset(own, 1), this.#common);
     const encoded = encodeAlive(message);
-    // If encoding the decoded message again gives different bytes, cache those bytes and discard the received
-    // ones, so that unknown fields are neither stored nor forwarded.
+    // Cache the message in its re-encoded form if that differs from the received bytes. Re-encoding drops
+    // unknown fields, so they are neither stored nor forwarded.
     if (!equalBytes(encoded, own)) return this.of(message);
     return this.#alive[slot] = this.#make(message, own);
   }

@@ -71,7 +71,10 @@ export class PauseCleanupProcesses implements AsyncDisposable {
   }
 }
 
-/** Writes heartbeats to the pipe of a cleanup process. Disposing the result closes the pipe. */
+/**
+ * Periodically writes a byte to the pipe of a cleanup process, to show that the agent is still running.
+ * Disposing the result closes the pipe.
+ */
 function sendHeartbeats(pipe: WritableStream<Uint8Array>): AsyncDisposable {
   const writer = pipe.getWriter();
   const beat = new TextEncoder().encode(".");

@@ -125,7 +125,8 @@ class Save {
   async #document(digest: string): Promise<Document | undefined> {
     const chunks: Uint8Array[] = [];
     const hash = createHash("sha256");
-    // The size is unknown, so the document is complete once its hash matches the digest.
+    // The size of the index or manifest is unknown, so read chunks until the hash of the data matches the
+    // digest.
     for await (const chunk of this.#read({ digest, size: MAX_MANIFEST_BYTES })) {
       chunks.push(chunk);
       if (`sha256:${hash.update(chunk).copy().digest("hex")}` !== digest) continue;

@@ -37,7 +37,7 @@ export class LogRotator {
     this.#intervalMs = options.intervalMs ?? ROTATION_INTERVAL_MS;
   }
 
-  /** Checks all logs periodically until aborted. */
+  /** Periodically trims the logs that exceed their limits, until `signal` aborts. */
   async run(signal: AbortSignal): Promise<void> {
     let trimmedAtMs = -Infinity;
     while (!signal.aborted) {

@@ -81,8 +81,8 @@ async function examine(given: RequestedMount, task: Task): Promise<ReplacedMount
     compareFiles(`${task.root}${mount.mountPoint}`, { source, cause: old.cause }),
     old.cause === "renamed" && wasBindMount(source, { ...task, location: old.location }),
   ]);
-  // The container still has the old source mounted. If that cannot be examined in time, assume that it
-  // contains files.
+  // Check whether the replaced source, which the container still has mounted, contains any files. If the
+  // check fails or times out, assume that it does.
   const [files, isUnbound] = await untilAborted(looking, scope.signal).catch(() => ["some", false]);
   if (files === "same") return undefined;
   const cause = isUnbound ? "unmounted" : old.cause;

@@ -186,7 +186,7 @@ export class RecordSync implements Disposable {
     if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
   }
 
-  /** Runs all transfers that are due. Resolves when the transfers have ended. */
+  /** Fetches records from each member for which a sync is due. Resolves when these fetches have ended. */
   async tick(): Promise<void> {
     const { store, steadyMs } = this.#options;
     await Promise.all(this.#plan.due(steadyMs(), store.table.digest).map((nodeId) => this.#pull(nodeId)));

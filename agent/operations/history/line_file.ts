@@ -47,8 +47,8 @@ export class LineFile implements AsyncDisposable {
   }
 
   /**
-   * Returns the objects that `isWanted` accepts, including buffered objects that are not written yet. Skips
-   * damaged lines.
+   * Returns the entries of this file, one object per line, that `isWanted` accepts. Includes buffered entries
+   * that are not written yet. Skips damaged lines.
    */
   read(isWanted: Filter = () => true): Promise<object[]> {
     return this.#inTurn(

@@ -120,7 +120,10 @@ export interface Eligibility {
    * failed over are left out.
    */
   request: VmSpawnRequest;
-  /** Excludes a node from the eligible ones, with the reason to show if none is left. */
+  /**
+   * Excludes a node from running the workload. `reason` appears in the error message if no eligible node is
+   * left.
+   */
   refuse(nodeId: string, reason: string): void;
   /**
    * Returns the ids of the remaining eligible nodes. If there are none, throws the error of a failed

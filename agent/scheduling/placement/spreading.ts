@@ -113,8 +113,8 @@ export class Spreading {
     const own: Placing = { chosen: chosen.promise, kind, shared: leader?.shared ?? new SharedOffers() };
     this.#placing.set(id, own);
     /**
-     * For each node that has rejected this replica, the number of replicas of the same service that the node
-     * is thus known to have at least.
+     * A node can reject a replica because it already has too many replicas of the service. This map has the
+     * minimum number that each such node is therefore known to have, by node id.
      */
     const least = new Map<string, number>();
     const counts = () => {

@@ -60,7 +60,10 @@ export class SettingsManager {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   readonly #records: Pick<Records, "get" | "put">;
-  /** Makes workloads that start at the same time with a new volume wait until its copies exist. */
+  /**
+   * If several workloads start at the same time with the same new volume, this lock makes them wait until the
+   * volume's copies exist.
+   */
   readonly #starts = new KeyedLock();
 
   constructor(

@@ -97,7 +97,8 @@ export class Attestations {
     const latencyMs = elapsedMs() - startMs;
     const judged = "reason" in result ? result : this.#compare(result, { nodeId, type, workload });
     const verified = !("reason" in judged);
-    // A response without a valid signature does not affect the node's reputation, because another node could have sent it.
+    // Update the node's reputation only if the response has a valid signature. Otherwise another node could
+    // have sent the response.
     if (!("reason" in result)) {
       this.#options.onReputationEvent?.(nodeId, verified ? "attested" : "contradiction");
     }

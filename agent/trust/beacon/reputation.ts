@@ -90,7 +90,7 @@ export interface PeerReport {
 
 /** Reputation of a node, with a summary of the observations that it is based on. */
 export interface ReputationScore {
-  /** Score from 0 to 1. */
+  /** The node's overall reputation, from 0 to 1. */
   score: number;
   /** Score based only on this node's own observations. Absent if there are none. */
   own?: number;

@@ -164,8 +164,8 @@ export class LeftVolumes {
   }
 
   /**
-   * Returns the moves that bring the volumes `held`, which a group of replicas uses together, onto one
-   * reachable node.
+   * Plans the moves that bring the volumes in `held` together on one reachable node. A group of replicas uses
+   * these volumes together.
    */
   #movesOf(
     slots: readonly Slot[],

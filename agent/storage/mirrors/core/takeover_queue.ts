@@ -41,7 +41,8 @@ export interface Takeover {
 }
 
 /**
- * Decides when each takeover begins, and whether repairs must wait. All times are monotonic, in milliseconds.
+ * Schedules this node's takeovers of volumes from other nodes, and decides whether repairs of mirrors must
+ * pause for them. All times are monotonic, in milliseconds.
  */
 export class TakeoverQueue {
   /**
