@@ -71,7 +71,10 @@ export class WriteHistory {
   }
 }
 
-/** Looks up one path in a list of writable paths, by its name and by its file id. */
+/**
+ * Returns whether workloads could have written to a path or below it. Matches the path against the `writable`
+ * paths both by name and by file id, which survives a rename.
+ */
 export function writersOf({ path, fileId }: IdentifiedPath, writable: readonly WritablePath[]): PathWriters {
   const same = writable.filter((each) => each.path === path || (fileId !== "" && each.fileId === fileId));
   return {

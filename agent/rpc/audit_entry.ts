@@ -65,7 +65,7 @@ export const NAMED = "named";
 /** Value of {@linkcode AuditEntry.from} for gossip queries. */
 export const GOSSIP = "gossip";
 
-/** Returns a copy of an entry without empty fields, and with all texts truncated. */
+/** Returns a copy of an audit log entry without empty fields, and with overlong texts truncated. */
 export function truncated(entry: NewEntry): NewEntry {
   const fields = Object.entries(entry).filter(([, value]) => value !== undefined && value !== "");
   return Object.fromEntries(

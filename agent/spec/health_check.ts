@@ -20,7 +20,10 @@ export interface HealthTiming {
   timeoutMs: number;
   /** Grace period after the start, in which failures do not count. */
   startPeriodMs: number;
-  /** Maximum interval between checks in the start period, until the first success. */
+  /**
+   * Maximum interval between health checks during the grace period after the workload's start, until the
+   * first check succeeds.
+   */
   startIntervalMs: number;
   /** Number of consecutive failures after which the workload is unhealthy. */
   retries: number;

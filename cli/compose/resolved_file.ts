@@ -110,7 +110,10 @@ function resolvedDefinition(
   };
 }
 
-/** Returns the keys of the top-level definitions that a service uses. */
+/**
+ * Returns the keys of the Compose file's top-level definitions of one kind, such as networks or volumes, that
+ * a service uses.
+ */
 function usedKeys(section: Value, kind: Kind): string[] {
   const value = entryOf(section, kind);
   if (kind === "networks") {

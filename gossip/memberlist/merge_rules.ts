@@ -446,7 +446,10 @@ export class MergeRules {
 
 /** Highest incarnation (version of a node's announcements) that the protocol can encode. */
 const MAX_INCARNATION = 0xffff_ffff;
-/** Incarnation above which only small increases are accepted, so that a forged message cannot exhaust the range. */
+/**
+ * Once a node's incarnation number is above this value, only small increases are accepted, so that a forged
+ * message cannot exhaust the range of numbers.
+ */
 const HIGH_INCARNATION = 0xff00_0000;
 /**
  * Once a node's incarnation number is above {@linkcode HIGH_INCARNATION}, the largest increase that is

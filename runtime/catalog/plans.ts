@@ -61,7 +61,10 @@ export function shimProgram(name: string): string {
   return `containerd-shim-${name.split(".").slice(-2).join("-")}`;
 }
 
-/** Throws `invalid` if the selection has an option that its runtime does not support. */
+/**
+ * Throws `invalid` if a workload's choice of runtime has an option that is not in `known`, the options that
+ * this runtime supports.
+ */
 export function checkOptions(selection: RuntimeSelection, known: readonly string[]): void {
   const unknown = Object.keys(selection.options).find((key) => !known.includes(key));
   if (unknown === undefined) return;

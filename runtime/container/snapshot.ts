@@ -40,7 +40,7 @@ export async function createLease(
   await client.leases.create({ id: leaseId, labels: { "containerd.io/gc.expire": expire } });
 }
 
-/** Deletes a lease. Idempotent. */
+/** Deletes a containerd lease. Idempotent. */
 export async function deleteLease(
   { client, absenceMs }: Pick<EngineContext, "client" | "absenceMs">,
   leaseId: string,

@@ -33,7 +33,7 @@ const MAX_PARALLEL_DOWNLOADS = 4;
  */
 const MAX_ATTEMPTS = 3;
 
-/** Shared dependencies of all pulls of a store. */
+/** Dependencies that all image pulls of an image store share. */
 export interface PullContext {
   client: ContainerdClient;
   snapshotter: string;

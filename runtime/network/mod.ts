@@ -78,7 +78,10 @@ export type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
 export { parseSubnet, type Subnet } from "./subnet.ts";
 export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 
-/** Maximum number of concurrent attach and detach operations; others are queued. */
+/**
+ * Maximum number of containers that are being attached to or detached from the network at a time. Others are
+ * queued.
+ */
 export const MAX_CONCURRENT_CHANGES = 8;
 
 /**

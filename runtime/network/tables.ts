@@ -102,7 +102,8 @@ export class ManagedTable implements Table {
   }
 
   /**
-   * Rewrites the table if it differs from what was last set. Returns whether it was damaged. Throws `failed`.
+   * Rewrites the nft table if it differs from the content that was last set. Returns whether the table had
+   * been changed in the kernel. Throws `failed`.
    */
   restore(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {

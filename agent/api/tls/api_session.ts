@@ -67,7 +67,7 @@ export class ApiSession {
 
   async #connected(): Promise<Http2Link> {
     const before = this.#link;
-    const current = await before?.catch(() => undefined); // Ignore a connection error, which was already reported to the calls.
+    const current = await before?.catch(() => undefined); // Ignore an error of the previous connection attempt. The API calls that were waiting for it have already received that error.
     if (current?.isOpen) return current;
     // Reconnects, unless a concurrent call has already done so.
     if (this.#link === before) this.#link = this.#connect();

@@ -137,7 +137,7 @@ export class RecordStore implements Records, AsyncDisposable {
   #writing: Promise<void> | undefined;
   /** Size of the record file after its last compaction, in bytes. */
   #rewritten = 0;
-  /** Total size of the entries appended since the last compaction, in bytes. */
+  /** Total size of the entries appended to the record file since its last compaction, in bytes. */
   #appended = 0;
   #isCompacting = false;
   /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */

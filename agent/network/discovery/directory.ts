@@ -21,8 +21,8 @@ export class Directory {
   readonly #zones = new Map<string, Zone>();
 
   /**
-   * To save work, the DNS zones of the `previous` snapshot are reused if their members have not changed. If
-   * `previous` is given, `addresses` must be its virtual addresses.
+   * Builds the DNS zones of the private networks. To save work, reuses each zone of `previous` whose members
+   * have not changed. If `previous` is given, `addresses` must be the virtual addresses that it assigned.
    */
   constructor(
     { selfId, members, virtualNetwork, addresses }: DirectoryState = {

@@ -130,7 +130,7 @@ export class PrivateNetworks implements AsyncDisposable {
     this.changed();
   }
 
-  /** Resolves once all changes so far are applied. */
+  /** Resolves once all changes to the private networks so far have been applied. */
   async settled(): Promise<void> {
     await this.#updating;
   }

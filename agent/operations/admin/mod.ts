@@ -157,7 +157,7 @@ function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
   });
 }
 
-/** Returns what `hypercore info` shows. */
+/** Returns the facts about this node that `hypercore info` shows, such as its name, version and capacity. */
 async function nodeInfo(
   options: AdminOptions,
   { triesContainer }: { triesContainer: boolean },

@@ -402,7 +402,8 @@ class ResponseBody implements ContentSink {
     if (this.#ended) throw new DOMException("The client is gone", "AbortError");
     this.#wanted = Promise.withResolvers();
     this.#wanted.promise.catch(() => {});
-    // Copied, because the buffer is reused while frames wait for the client's window.
+    // Enqueue a copy of the bytes. The caller reuses its buffer, while the data may still be waiting for
+    // space in the client's flow-control window.
     this.#controller.enqueue(bytes.slice());
   }
 

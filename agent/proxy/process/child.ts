@@ -88,7 +88,7 @@ export class ProxyChild {
     return [this.#parent?.pid, this.pid].filter((pid) => pid !== undefined);
   }
 
-  /** The last part of the process's error output. */
+  /** The last part of the proxy process's error output. */
   get errorOutput(): string {
     return read(`${this.folder}/${ERRORS_FILE}`).slice(-ERROR_OUTPUT_CHARS).trim();
   }

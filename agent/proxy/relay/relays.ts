@@ -302,7 +302,7 @@ class Relay implements Occupant {
    * relay.
    */
   readonly isIdle: boolean;
-  /** Target of the latest connection attempt. */
+  /** The destination to which this relay last tried to connect. */
   target?: RelayTarget;
   isClosed = false;
   /**
@@ -405,7 +405,10 @@ const MAX_LARGE_WAITING = 64;
 interface PumpOptions {
   /** Called with the size of each write and its direction: `in` is towards the workload, `out` towards the client. */
   onBytes: (bytes: number, direction: "in" | "out") => void;
-  /** Called when one connection has failed; must close both. */
+  /**
+   * Called when the relay's connection to the client or to the workload has failed. Must close both
+   * connections.
+   */
   onFailure: () => void;
 }
 

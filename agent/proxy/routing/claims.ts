@@ -39,7 +39,10 @@ export class Claims<Claim, Result> {
     };
   }
 
-  /** Decides again who gets each name for which a claim was added or removed since the last call. */
+  /**
+   * For each name that has gained or lost a claimant since the last call, decides again which claimant gets
+   * the name.
+   */
   settle(): void {
     for (const name of this.#unsettled) {
       const claims = this.#claims.get(name)!.sort(this.rules.compare);

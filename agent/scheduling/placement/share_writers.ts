@@ -119,7 +119,8 @@ export class ClusterShareWriters implements ShareWriters {
     const { nodeId, network, states } = this.#options;
     try {
       await network.peer(memberId).syncRoutes({ nodeId }, { signal, timeoutMs: ANSWER_MS });
-      // The member may know a later state of an unreachable node, if this node was cut off in the meantime.
+      // If any node is unreachable, ask the member for the states that it knows. The member may know a later
+      // state of that node, if this node was cut off in the meantime.
       if (memberReports(this.#options).some(({ isLive }) => !isLive)) await states.relayFrom(memberId);
       return await states.refresh(memberId);
     } catch {

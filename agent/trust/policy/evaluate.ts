@@ -29,7 +29,10 @@ export interface RefusedNode extends RankedNode {
 
 /** Result of evaluating a policy for a request. */
 export interface Evaluation {
-  /** Violations by the request itself, which do not depend on the node. If a violated policy is enforcing, no node is eligible. */
+  /**
+   * Policy violations by the spawn request itself, which do not depend on the node. If a violated policy is
+   * enforcing, no node is eligible.
+   */
   request: readonly Violation[];
   /** Eligible nodes in order of preference; empty if the request itself is refused. */
   ranked: readonly RankedNode[];

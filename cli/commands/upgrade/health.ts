@@ -15,7 +15,7 @@ export interface ClusterView {
   missing: Readonly<Record<string, string>>;
 }
 
-/** A reason not to restart another agent now. */
+/** A reason why a cluster upgrade must not restart the next node's agent yet. */
 export interface Blocker {
   /** Names of the nodes that may be causing the problem that blocks the upgrade. */
   nodes: readonly string[];

@@ -12,7 +12,7 @@ export abstract class StoreNode implements Peer {
   readonly image: string;
   /** Directory at which {@linkcode mount} makes the volume's files available. */
   readonly data: string;
-  /** Counts the requests that this node has received as a peer. */
+  /** Counts the requests for block checksums that this test node has received from other nodes. */
   asked = { checksums: 0 };
   /**
    * Address from which this test node accepts NBD connections to its volume copy. Defaults to the other end

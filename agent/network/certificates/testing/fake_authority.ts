@@ -43,7 +43,10 @@ interface KnownOrder extends Order {
 export class FakeAuthority {
   readonly directory = `${ROOT}/directory`;
   readonly orders: KnownOrder[] = [];
-  /** Number of requests that were sent to the authority, including blocked requests. */
+  /**
+   * Number of requests that were sent to this fake certificate authority, including those that failed because
+   * of `isBlocked`.
+   */
   requests = 0;
   /** Whether requests fail as if the authority could not be reached. */
   isBlocked = false;

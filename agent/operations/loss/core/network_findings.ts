@@ -27,7 +27,10 @@ const OTHER_FILTERS = `look for other programs that filter or route its packets,
  */
 const IF_INTENDED = 'if that is intended, publish the port on one address ("ADDRESS:8080:80"); otherwise ';
 
-/** A probe that got no response. `to` equals `from` for probes of a node's own network and of the outside. */
+/**
+ * A network probe that got no response. `from` is the node that sent it, and `to` the node that it was sent
+ * to. They are the same node if the probe tested that node's own network, or its access to the outside.
+ */
 export interface Failure {
   need: string;
   from: NodeInfo;

@@ -2,7 +2,10 @@ import type { Finding } from "../core/finding.ts";
 import type { Outage, Owner } from "../core/outage.ts";
 import { withOutage } from "./outage_findings.ts";
 
-/** The part of a cluster that a client may see, or has asked about. */
+/**
+ * Selects which applications, workloads and nodes appear in a health report: those that the API client may
+ * see, or has asked about.
+ */
 export interface ReportFilter {
   covers(owner: Owner): boolean;
   /** Whether to include unreachable nodes that affect none of the selected workloads. */

@@ -51,7 +51,10 @@ export function inheritedNames(
   );
 }
 
-/** Returns a release with the host names of its replicas. */
+/**
+ * Returns a service's release (its definition and replicas in one revision) with a host name for each
+ * replica. A replica keeps its inherited host name, if it has one.
+ */
 export function withHostnames(
   release: ServiceRelease,
   { application, inherited }: { application: string; inherited: InheritedNames },

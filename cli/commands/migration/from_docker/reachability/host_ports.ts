@@ -42,8 +42,9 @@ export interface Use {
    */
   place?: string;
   /**
-   * Whether the evidence clearly shows an intended connection, as an environment variable does. A file is
-   * weaker evidence: it may be a log that merely mentions a client.
+   * Whether the service clearly intends to connect to this machine, as when an environment variable names the
+   * machine. A mention in a file is weaker evidence, because the file may be a log that merely lists a
+   * client.
    */
   isDeliberate: boolean;
 }
