@@ -402,7 +402,7 @@ function limitOf(workload: Workload | undefined): DiskAmount | undefined {
 
 /**
  * Returns the warning for a workload that is near its disk limit. The text omits the current usage, because
- * every change to it is sent to all nodes.
+ * every change of the warning's text is sent to all nodes.
  */
 function warningOf(limit: DiskAmount, { own, volumes }: { own?: DiskLevel; volumes?: DiskAmount }) {
   const names = { bytes: formatSize(limit.bytes), inodes: `${limit.inodes} files` };

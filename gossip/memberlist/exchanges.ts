@@ -103,7 +103,10 @@ export class AntiEntropy {
   readonly #ctx: Context;
   readonly #exchange: () => void;
   #timer: Timer | undefined;
-  /** Whether the next exchange was scheduled early, because many nodes joined or left. */
+  /**
+   * Whether the next exchange of the full gossip state (push/pull) was scheduled early, because many nodes
+   * joined or left.
+   */
   #isEarly = false;
   /** Number of nodes that have joined or left since the last exchange of the full state (push/pull) began. */
   #changes = 0;

@@ -20,7 +20,7 @@ export class QueryLog {
     this.#slots = new Array(slots).fill(undefined);
   }
 
-  /** Checks whether a query is new, and stores it if so. */
+  /** Checks whether a Serf query is new rather than a duplicate. If so, remembers its Lamport time and id. */
   accept(ltime: number, id: number): DedupVerdict {
     if (!this.clock.witness(ltime) || ltime < this.minTime) return "known";
     const size = this.#slots.length;

@@ -104,7 +104,7 @@ export class LocalBlobs {
 
   async #contentRoot(): Promise<string> {
     const root = await (this.#root ??= contentRoot(this.#client).catch((error) => {
-      this.#root = undefined; // containerd may be restarting, so do not cache the failure
+      this.#root = undefined; // Do not cache the failure to find containerd's content directory, because containerd may just be restarting.
       throw error;
     }));
     if (root === undefined) {

@@ -37,7 +37,7 @@ export class Execs implements AsyncDisposable {
   readonly #options: ExecsOptions;
   readonly #leftovers: LeftoverExecs;
   readonly #starts = new KeyedLock();
-  /** The processes that are starting or running, by exec id. */
+  /** The exec processes that are starting or running in containers, by exec id. */
   readonly #open = new Map<string, { id: string; options: ExecOptions; session?: ExecSession }>();
   /** The latest health check process of each container, until that process exits. */
   readonly #checks = new Map<string, ExecSession>();

@@ -72,7 +72,8 @@ export class HostWatch implements AsyncDisposable {
     const nowMs = performance.now();
     this.#rules = new CheckSchedule(nowMs, this.#ruleEvents ? IDLE_CHECK_MS : BLIND_CHECK_MS);
     this.#links = new CheckSchedule(nowMs, this.#linkEvents ? Infinity : BLIND_CHECK_MS, MAX_LINK_PAUSE_MS);
-    // Check the links at once, because they may have been damaged while no agent was running.
+    // Check the containers' network interfaces and routes at once, because they may have been damaged while
+    // no agent was running.
     this.#links.changed(nowMs);
     this.#ticks = everyTick(POLL_MS, () => {
       this.#start(this.#rules, () => this.#pollRules());

@@ -229,7 +229,7 @@ export class GroupCommit {
   #pending: Pending[] = [];
   #isRunning = false;
 
-  /** `commit` executes a script as one transaction. */
+  /** `commit` executes an nft script as one transaction. */
   constructor(commit: (script: string, signal?: AbortSignal) => Promise<void>) {
     this.#commit = commit;
   }

@@ -60,7 +60,10 @@ export class PreparedNetworks implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Reports whether a network with this id is in the pool or being created for it. */
+  /**
+   * Reports whether the container network with this id is in the pool of spare networks, or is being created
+   * for that pool.
+   */
   has(id: string): boolean {
     return this.#creating?.id === id || this.#ready.includes(id);
   }

@@ -102,7 +102,7 @@ export class FileHelper implements AsyncDisposable {
   }
 
   #close(): void {
-    if (this.#isOpen) this.#input.close().catch(() => {}); // the process has exited
+    if (this.#isOpen) this.#input.close().catch(() => {}); // Ignore a failure to close the helper's input, which means that the helper process has exited.
     this.#isOpen = false;
   }
 }

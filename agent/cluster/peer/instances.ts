@@ -53,8 +53,8 @@ export interface InstancesOptions {
  */
 interface Known {
   /**
-   * Id of the agent process from which calls in that node's name are accepted. Calls from a clone of the node
-   * have another id.
+   * Id of the agent process whose calls are accepted as coming from the other node. Calls from a clone of
+   * that node have a different id.
    */
   admitted?: string;
   /**

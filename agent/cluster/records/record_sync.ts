@@ -163,8 +163,8 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * Fetches all records of which the member has a newer version, without waiting for gossip. For callers that
-   * do not know the keys. Errors and timeouts are ignored.
+   * Fetches all cluster records of which the member `nodeId` has a newer version, without waiting for gossip.
+   * Use this if the keys of the needed records are unknown. Errors and timeouts are ignored.
    */
   async catchUpAll(nodeId: string): Promise<void> {
     try {

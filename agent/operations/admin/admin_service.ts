@@ -64,7 +64,7 @@ export interface AdminServiceOptions {
   addresses: { offered(): string[] };
   /** Called before this node joins another cluster. */
   prepareJoin: () => Promise<void>;
-  /** Returns why this node cannot leave; undefined if it can. */
+  /** Returns why this node cannot leave the cluster; undefined if it can. */
   leaveBlocker: () => Promise<string | undefined>;
   /** Stops the agent after it has left the cluster. */
   stop: () => void;

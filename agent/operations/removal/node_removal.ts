@@ -52,7 +52,10 @@ export class NodeRemoval {
     this.#call = call;
   }
 
-  /** Returns what {@linkcode run} would do. Throws if a member does not respond. */
+  /**
+   * Returns the plan for removing this node from the cluster, without changing anything. {@linkcode run}
+   * carries the removal out. Throws if a member does not respond.
+   */
   async plan(): Promise<RemovalPlan & { own: NodeContents }> {
     const own = await listNodeContents(this.#context, this.#call.signal);
     return { ...planRemoval(this.#context.snapshots.take(), own), own };

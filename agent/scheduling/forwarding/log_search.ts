@@ -58,7 +58,10 @@ export class LogSearch {
     this.#options = options;
   }
 
-  /** Returns the location of a log. Throws `not-found` if no node has the log. */
+  /**
+   * Finds the node that has the log of the workload with this id or name. Throws `not-found` if no node has
+   * the log.
+   */
   async locate(idOrName: string): Promise<LogLocation> {
     try {
       return this.#options.view.locate(idOrName);

@@ -173,8 +173,8 @@ export function choiceProblem(
 }
 
 /**
- * Returns a service's mounts whose requested sources differ from where their data currently is, according to
- * `guards`.
+ * Returns a service's mounts that request a different source than the one that currently has their data.
+ * `guards` records the current source of each mount.
  */
 export function sourceChanges(
   service: Service,

@@ -98,7 +98,7 @@ export class Repairs {
    * monotonic, in milliseconds.
    */
   readonly #behindMs = new Map<string, number>();
-  /** Ids of the copies whose nodes have lost the file. */
+  /** Ids of the volume's copies whose disk image file is missing on their node. */
   readonly #missing = new Set<string>();
   /**
    * Ids of the mirrors that differed in the latest comparison while all other copies agreed with each other.

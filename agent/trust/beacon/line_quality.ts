@@ -64,7 +64,7 @@ export class LineQuality {
     push(line.probes, { atMs: nowMs, isLost: via !== "direct" }, LOSS_WINDOW);
   }
 
-  /** Discards the measurements of a peer. */
+  /** Discards the latency and packet loss measurements for another node. */
   forget(node: string): void {
     this.#lines.delete(node);
   }

@@ -38,7 +38,7 @@ export class PinnedIdentities implements AsyncDisposable {
     });
   }
 
-  /** Loads the pinned keys from the data directory. */
+  /** Loads the pinned public keys of other nodes from the data directory. */
   static async open(
     dataDir: string,
     options: { requireSigned: (nodeId: string) => boolean; log: Log },

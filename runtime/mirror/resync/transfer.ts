@@ -72,7 +72,10 @@ export interface Channel {
   setStamp(stamp: Stamp): Promise<void>;
 }
 
-/** Opens a channel for an unmounted copy. The channel's calls reject when `signal` aborts. */
+/**
+ * Opens a channel that transfers blocks between an unmounted copy of a volume and a copy on another node. The
+ * channel's calls reject when `signal` aborts.
+ */
 export type OpenChannel = (
   link: PeerLink,
   options: { direction: "send" | "receive"; signal: AbortSignal },

@@ -110,7 +110,8 @@ export function nextRevision(
       throw refusal(`deploy "${name}"`, "precondition", reason);
     }
     const isChanged = isStarted || changesTemplate(release, earlier);
-    // Private labels are not in the template, but can have the password of a proxy's dashboard.
+    // Check the client's role if the service's template or its private labels have changed. Private labels
+    // are stored outside the template, and can contain the password of a proxy's dashboard.
     if (isChanged || changesPrivateLabels(release.service!, baseOf(current))) checkHostRole(template, client);
     if (isChanged) {
       checkExternalShares(release.service!, { store, application: name, action: next.author.action });

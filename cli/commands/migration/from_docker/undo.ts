@@ -67,9 +67,9 @@ async function discard(
         timeoutMs: 0,
       })
     ) {
-      // A "plan" event means that the agent has begun the removal, so the application did exist. Record that
-      // in the undo journal now. The check above can miss an application that the agent stored just
-      // afterwards.
+      // The event "plan" means that the agent has begun to remove the application, which proves that it
+      // existed. Record that in the undo journal now. The earlier check for the application can miss it, if
+      // the agent stored it just after that check.
       if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);
