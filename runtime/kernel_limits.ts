@@ -35,7 +35,7 @@ export interface KernelLimitUse {
   name: string;
   used: number;
   max: number;
-  /** Name of the kernel parameter that sets the limit. */
+  /** Name of the sysctl that sets this kernel limit. */
   parameter: string;
 }
 

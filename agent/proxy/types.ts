@@ -398,8 +398,9 @@ export interface ReplaceableProxy extends Proxy {
    */
   offerPorts(): number[];
   /**
-   * Called on the successor, with the TCP ports that the old proxy has open, so that they are not mistaken
-   * for another program's ports. The successor gets all new connections to each port that it opens.
+   * Called on the new proxy process with the TCP ports that the old proxy has open, so that they are not
+   * mistaken for another program's ports. The new process gets all new connections to each port that it
+   * opens.
    */
   inheritPorts(ports: readonly number[]): void;
   /** Called on the old proxy. Closes the published UDP ports, which cannot be shared. */

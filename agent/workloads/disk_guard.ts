@@ -100,7 +100,10 @@ export class DiskGuard {
    */
   #threshold = Infinity;
 
-  /** `reserveOf` returns how much of a total amount to keep free. A reserve of 0 disables the check. */
+  /**
+   * `reserveOf` receives a disk's total bytes or inodes, and returns how many of them must stay free. If it
+   * returns 0, no workload is stopped for filling the disk.
+   */
   constructor(reserveOf: (total: number) => number) {
     this.#reserveOf = reserveOf;
   }

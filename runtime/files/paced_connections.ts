@@ -38,7 +38,10 @@ export class PacedConnections {
   #chargedUntilMs = -Infinity;
   #unreadBytes = 0;
 
-  /** Returns the stream that the server uses instead of `socket`. Closing one of them closes the other. */
+  /**
+   * Returns a rate-limited stream that the server must use in place of `socket`. Closing either one closes
+   * the other.
+   */
   wrap(socket: Socket): Duplex {
     const closed = new AbortController();
     const charge = (ms: number) => this.#charge(ms, closed.signal);

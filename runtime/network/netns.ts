@@ -64,7 +64,10 @@ export class NetnsDriver {
     await Deno.remove(before);
   }
 
-  /** Reports whether the path of a container's namespace exists, even if no namespace is mounted there. */
+  /**
+   * Reports whether the file for a container's network namespace exists, even if no namespace is mounted on
+   * it.
+   */
   exists(id: string): boolean {
     try {
       Deno.lstatSync(this.path(id));

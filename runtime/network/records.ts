@@ -81,8 +81,9 @@ export class NetworkRecords {
   }
 
   /**
-   * Calls `visit` for the id of each record, one at a time. Lists the records twice, so that a record that is
-   * renamed meanwhile is not missed. If calls fail, continues and then throws the first error.
+   * Calls `visit` with the id of each container that has a network record, one at a time. Lists the records
+   * twice, so that a record that is renamed meanwhile is not missed. If calls fail, continues and then throws
+   * the first error.
    */
   async forEachId(visit: (id: string) => Promise<void>): Promise<void> {
     const errors: unknown[] = [];

@@ -89,7 +89,10 @@ export class RecordSync implements Disposable {
     };
   }
 
-  /** Starts the timer that calls {@linkcode tick}. Simulations call `tick` themselves instead. */
+  /**
+   * Starts the timer that periodically syncs records by calling {@linkcode tick}. In simulations, the test
+   * calls `tick` itself.
+   */
   start(): void {
     this.#isStarted = true;
     this.#arm();

@@ -11,8 +11,8 @@ import { type Client, Zone } from "../../proxy/names/zone.ts";
  */
 export class Directory {
   /**
-   * The serializable state from which this snapshot can be restored, including the assigned virtual
-   * addresses.
+   * The serializable state from which this snapshot of the private networks can be restored, including the
+   * assigned virtual addresses.
    */
   readonly state: DirectoryState;
   readonly #networks = new Map<string, NetworkMember[]>();

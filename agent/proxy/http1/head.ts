@@ -324,8 +324,8 @@ function findCrLfEnd(buffer: Uint8Array, start: number, from: number, end: numbe
   let at = Math.max(from, start + 3);
   while (at < end) {
     const code = buffer[at];
-    // A byte that is neither CR nor LF is not part of CR LF CR LF, so the next candidate is four bytes
-    // further.
+    // Search for the CR LF CR LF that ends the head. If this byte is neither CR nor LF, that sequence can end
+    // four bytes later at the earliest.
     if (code !== LF && code !== CR) at += 4;
     else if (code === LF && buffer[at - 1] === CR && buffer[at - 2] === LF && buffer[at - 3] === CR) {
       return at + 1;

@@ -207,8 +207,8 @@ export class AppController implements Disposable {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
     const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
-    // Pin the image digests before marking the rollout as done, because an immediate rollback compares the
-    // digests of revisions.
+    // Record the digests of the revision's images before marking the rollout as done. A rollback may follow
+    // immediately, and it compares revisions by their image digests.
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
     // Stop storing the rollout's progress if the application is being removed before it was ever exposed to
     // clients. A completed rollout would open its ports, and the removal relies on no client having reached

@@ -81,7 +81,7 @@ export interface RecordChange extends Author {
   rollout?: AppRollout;
 }
 
-/** What a change adds to the record store. */
+/** The space that a change of an application adds to the cluster's record store. */
 export interface Growth {
   added: QuotaSpace & { applications: Amount };
   /**

@@ -49,7 +49,7 @@ export interface SchedulerOptions {
   core: Pick<ClusterCore, "list" | "unreachable">;
   /** Starts a run on one of the nodes. */
   spawn(request: VmSpawnRequest, options: OnBehalf & { signal: AbortSignal }): Promise<unknown>;
-  /** Removes a run that has finished. */
+  /** Removes the workload of a scheduled run that has finished. */
   stop(id: string): Promise<unknown>;
   events: Pick<ClusterEvents, "emit">;
   /** Returns the current time, in milliseconds since the epoch. */

@@ -155,7 +155,8 @@ function clusterConfig(
       throw new UsageError(`--tag: "${name}" is reserved for the agent`);
     }
   }
-  // With `bindv6only`, a socket on `::` does not accept IPv4, so default to `0.0.0.0`.
+  // By default, listen on `::` only if such a socket also accepts IPv4. Otherwise, for example with the
+  // sysctl `bindv6only`, listen on `0.0.0.0`.
   const { host = ipv6Sockets(readTextFile) === "dual-stack" ? "::" : "0.0.0.0", port } =
     options.clusterBindAddr;
   return {

@@ -90,8 +90,8 @@ function blockersOf(
 }
 
 /**
- * Returns the part of the prompt that asks before file contents are printed. They may be secrets, which CI
- * logs do not mask when they are base64-encoded.
+ * Returns the part of the confirmation prompt that lists the files whose contents `--print-request` would
+ * print. The files may contain secrets, which CI logs do not mask when they are base64-encoded.
  */
 function printedFiles({ services }: Application): Paragraph {
   const lines = services.flatMap(({ name, template }) =>

@@ -95,7 +95,8 @@ export class SleepRules {
   }
 
   /**
-   * Reinstalls the nft table of these rules if it was changed or deleted. Returns whether that was necessary.
+   * Reinstalls the nftables table that holds back packets for sleeping or unavailable workloads, if it was
+   * changed or deleted. Returns whether that was necessary.
    */
   restoreTable(): Promise<boolean> {
     return this.#table.restore();

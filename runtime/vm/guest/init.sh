@@ -35,7 +35,8 @@ rm -rf /modules
 order=/sys/module/page_reporting/parameters/page_reporting_order
 [ ! -e $order ] || echo 4 >$order
 
-# Raise the limits that the kernel derives from its RAM size, so that only the container's own limits apply.
+# Raise the guest kernel's limits on open files, threads, processes and pending signals. Their defaults
+# depend on the RAM size, but only the container's own limits should apply.
 echo 16777216 >/proc/sys/fs/file-max
 echo 1048576 >/proc/sys/kernel/threads-max
 ulimit -u unlimited

@@ -50,7 +50,7 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
   const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
   const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
   const causes = causesOf(findings);
-  // Hides the cluster's health summary if the latest request for it failed, because the previous summary may
+  // Hide the cluster's health summary if the latest request for it failed, because the previous summary may
   // be out of date.
   const answers = application === undefined && present.problem === undefined
     ? present.value?.answers

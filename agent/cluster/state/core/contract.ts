@@ -257,7 +257,7 @@ export interface StoredInstance {
   request: VmSpawnRequest;
 }
 
-/** What a node has stored in the records about its workloads. */
+/** The list of a node's workloads that the cluster's replicated records hold, for use in a failover. */
 export interface StoredNode {
   name: string;
   /**

@@ -59,7 +59,11 @@ export function applyMembers(
   return { ...change, known: { members, areDistinct: others === seen.size } };
 }
 
-/** Returns the members that differ from those in `known`; undefined if members may have been added, removed or reordered. */
+/**
+ * Returns the cluster members that have changed compared with the earlier list in `known`. Returns undefined
+ * if the lists cannot be compared position by position, because members may have been added, removed or
+ * reordered.
+ */
 function changedOf(known: KnownMembers, members: readonly ClusterMember[]): ClusterMember[] | undefined {
   if (!known.areDistinct || members.length !== known.members.length) return undefined;
   const changed: ClusterMember[] = [];

@@ -40,7 +40,10 @@ interface ServiceContext {
   ways: readonly Ingress[];
 }
 
-/** The part of a finding about one published port. `text` is appended to a prefix such as "at port 80, ". */
+/**
+ * The part of a health check finding that describes one published port at which a service cannot see its
+ * clients' addresses. `text` is appended to a prefix such as "at port 80, ".
+ */
 type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
 
 /**

@@ -101,8 +101,8 @@ export class Copier implements Disposable {
   readonly #transfers: Transfer[] = [];
   readonly #deployment: Deployment & { interrupt: Interrupt };
   /**
-   * Resources held until disposal: the ID-mapped views of the sources, and the streaming calls that track
-   * changes.
+   * Resources held until disposal: the ID-mapped mounts of the directories that are being copied, and the
+   * streaming calls that track changes in them.
    */
   readonly #held = new DisposableStack();
 

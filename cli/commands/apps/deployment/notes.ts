@@ -68,7 +68,10 @@ export class NotePrinter {
     this.#endings.push(print);
   }
 
-  /** Prints one line about the warnings and new notes that were left out since the last call, if there are any. */
+  /**
+   * Prints a line that says how many more warnings and notes `--verbose` would have shown since the last
+   * call. Prints no such line if there are none.
+   */
   async summarize(): Promise<void> {
     const { answered, actions, details } = this.#omitted;
     this.#omitted = { answered: 0, actions: 0, details: 0 };
