@@ -234,7 +234,7 @@ export interface BeaconConfig {
 
 /** Address of an external beacon registry. */
 export type RegistryEndpoint =
-  /** `base` is a URL without a trailing slash. */
+  /** A registry that is reached over HTTP. `base` is its URL without a trailing slash. */
   | { kind: "http"; base: string }
   /** A registry that is reached over TCP. An IPv6 address in `host` has no brackets. */
   | { kind: "tcp"; host: string; port: number };

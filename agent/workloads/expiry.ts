@@ -19,7 +19,7 @@ const MAX_WAIT_MS = 10_000;
  */
 export class Expiry implements Disposable {
   readonly #context: WorkloadContext;
-  /** Functions that cancel the timers, by workload id. */
+  /** Functions that cancel the timers for the workloads' times to live, by workload id. */
   readonly #timers = new Map<string, () => void>();
 
   constructor(context: WorkloadContext) {

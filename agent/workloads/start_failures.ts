@@ -36,7 +36,10 @@ export interface StartFailure {
 export class StartFailures {
   readonly #failures = new Map<string, StartFailure>();
 
-  /** Records that the workload `id` was refused or could not start. Ignores jobs, and errors that any node would have. */
+  /**
+   * Records that this node has refused the workload `id` or could not start it. Ignores jobs, and errors that
+   * would occur on any node.
+   */
   add(
     id: string,
     { request, error, takeover }: Pick<StartFailure, "request" | "takeover"> & { error: unknown },

@@ -199,7 +199,7 @@ export class Supervisor {
     await queue.run(id, async () => {
       const workload = workloads.get(id);
       if (workload?.phase !== "running" && workload?.phase !== "backing-off") return;
-      // No grace period, during which the workload could keep writing.
+      // Kill the workload without a grace period, during which it could keep writing.
       await engine.end(id, { graceMs: 0, signal: closing.signal });
       workload.setTimer(undefined);
       await onEnded();

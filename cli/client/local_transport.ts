@@ -23,7 +23,9 @@ export interface LocalTransportOptions {
   /** Host of the URL, without the brackets of IPv6. */
   hostname: string;
   interceptors: Interceptor[];
-  /** Receives a function that closes the connection. */
+  /**
+   * Called when the HTTP client has been created, with a function that closes its connection to the agent.
+   */
   onConnect?: (close: () => void) => void;
 }
 

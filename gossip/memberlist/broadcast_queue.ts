@@ -113,7 +113,7 @@ class Stack {
   }
 }
 
-/** Queued broadcasts with the same number of transmissions. */
+/** The queued gossip broadcasts that have all been transmitted the same number of times so far. */
 class Tier {
   /** The broadcasts, grouped by message length in ascending order. No group is empty. */
   readonly #stacks: Stack[] = [];

@@ -442,7 +442,10 @@ class OpenQueries {
     return this.#open.size >= MAX_OPEN_QUERIES;
   }
 
-  /** Opens a query. Returns false if too many queries are open, or if an open query has the same Lamport time. */
+  /**
+   * Starts collecting the acks and responses to a query. Returns false if too many queries are open, or if an
+   * open query has the same Lamport time.
+   */
   open(
     ltime: number,
     id: number,

@@ -23,7 +23,10 @@ const OUTPUT_BYTES_PER_MS = 4096;
  * chunk is written in four pieces.
  */
 const PIECE_COST_MS = 0.025;
-/** Time that an idle client can save up, in milliseconds. Ordinary use therefore causes no pause. */
+/**
+ * Burst allowance of a client's rate limit, which is measured in processing time: the most that an idle
+ * client can save up, in milliseconds. Ordinary use stays within it, and is not slowed down.
+ */
 const BURST_MS = 1_000;
 /** Maximum size of the output that a client has not read yet, in bytes. A further write closes its connection. */
 export const MAX_UNREAD_BYTES = 32 << 20;

@@ -117,7 +117,7 @@ export class SharedLock {
   /** Runs `work` with the lock held exclusively. */
   run<T>(work: () => Promise<T>): Promise<T> {
     const done = Promise.all([this.#alone, ...this.#sharing]).then(work);
-    this.#alone = done.catch(() => {}); // the caller gets the error through `done`
+    this.#alone = done.catch(() => {}); // Ignore the error here, so that later holders of the lock still run. The caller gets the error through `done`.
     return done;
   }
 }

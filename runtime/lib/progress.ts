@@ -35,7 +35,10 @@ export async function* counted<Chunk extends Uint8Array>(
 export interface ProgressOptions {
   /** Returns a value that changes whenever the work advances. */
   counter: () => Promise<string | number>;
-  /** How long the counter may stay unchanged before the work is aborted, in milliseconds. */
+  /**
+   * How long the value of `counter` may stay unchanged before the work counts as stalled and is aborted, in
+   * milliseconds.
+   */
   idleMs: number;
   signal?: AbortSignal;
 }

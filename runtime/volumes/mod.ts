@@ -39,7 +39,7 @@ export type VolumeMark = "released" | "leased" | "mirrored" | "single";
 
 /** Identity of a node's copy of a volume. */
 export interface VolumeCopy {
-  /** Id of this copy. */
+  /** Id of this node's copy of the volume. */
   id: string;
   volumeId: string;
   /**

@@ -7,7 +7,10 @@ import { FileHelper } from "./file_helper.ts";
 import type { Access } from "./sandbox.ts";
 import { UnsyncedChanges } from "./sync_changes.ts";
 
-/** Options that sender and receiver must share. Each transferred file is verified by its digest. */
+/**
+ * Options that the sending and the receiving rsync must both have. Each transferred file is verified by its
+ * digest.
+ */
 const COMMON = ["--checksum-choice=xxh128", "--numeric-ids", "--inplace"];
 /**
  * Options of the sending rsync. They are exactly those that an rsync with the options {@linkcode RECEIVER} would pass to its sender

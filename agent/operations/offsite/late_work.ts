@@ -50,7 +50,10 @@ export class LateWork {
     return this.#tasks.size >= MAX_LATE_TASKS;
   }
 
-  /** Waits for `work` until its deadline. Returns whether it has finished. Throws its error if it fails before the deadline. */
+  /**
+   * Starts `work`, a part of an offsite backup, and waits for it until `deadlineMs` has passed. Returns
+   * whether it has finished. Throws its error if it fails before the deadline.
+   */
   async run(
     work: (signal: AbortSignal) => Promise<unknown>,
     { volumes, deadlineMs, begun, signal, onLateError }: TimedWork,

@@ -84,7 +84,10 @@ export class OffsiteRecords {
     await this.#records.remove(PROGRESS);
   }
 
-  /** Calls `changed` when any member changes or removes the settings. Returns a function that removes the listener. */
+  /**
+   * Calls `changed` when any member changes or removes the offsite backup settings. Returns a function that
+   * removes the listener.
+   */
   listen(changed: () => void): () => void {
     return this.#records.listen(OFFSITE_SETTINGS, changed);
   }

@@ -216,7 +216,10 @@ export interface HopConnectionOptions {
  */
 export class HopConnection implements Connection, Watched {
   deadlineMs = Infinity;
-  /** Open streams, each with the handler to drain when this connection is drained. */
+  /**
+   * The open streams of this connection, each with the object that serves it. Those objects are drained when
+   * this connection is drained.
+   */
   readonly #served = new Map<MuxStream, Pick<Connection, "drain">>();
   readonly #session: MuxSession;
   #isDraining = false;

@@ -64,8 +64,8 @@ export class PassthroughRouter implements RequestRouter {
   #isHere(authority: Authority): boolean {
     const { context: { routes }, client: { hostPort }, route: { id, replica }, upstream } = this.options;
     const found = routes.lookup(hostPort, authority);
-    // The service is temporarily unavailable. Returning false makes the client reconnect, and the request
-    // then waits on the new connection.
+    // If the service is temporarily unavailable, return false. That makes the client reconnect, and the
+    // request then waits for the service on the new connection.
     if (!found && routes.outage(hostPort, authority)?.isSwitching) return false;
     if (!found) throw routes.refusal(hostPort, authority, Date.now());
     const service = found.replica?.service;

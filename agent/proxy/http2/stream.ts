@@ -48,7 +48,7 @@ export interface Http2StreamOptions {
   isCrowded: boolean;
   /** Returns the error response to a request for an HTTP/2 workload, which this connection cannot serve. */
   refuseHttp2(): HttpError;
-  /** Called once, after request and response have ended. */
+  /** Called once, when both the HTTP/2 request and its response have ended. */
   onEnd(outcome: { isReset: boolean }): void;
 }
 

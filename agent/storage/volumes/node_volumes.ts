@@ -212,7 +212,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       if (takenFrom === undefined) {
         await copies.mirrors?.configure({ mounts, copies: volumeCopies, minCopies: volumeMinCopies }, signal);
       }
-      // A volume that has just become mirrored needs a lease.
+      // The call above may have just turned on mirroring. Mirrored volumes need a lease, so check the volumes
+      // again.
       if (this.areMirrored(mounts) && takenFrom === undefined) {
         await this.requireCurrent(mounts.filter(({ type }) => type !== "bind"), signal);
       }

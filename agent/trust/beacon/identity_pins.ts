@@ -1,6 +1,9 @@
 import { fromBase64, type IdentityClaim, isSameBytes, PUBLIC_KEY_BYTES, verifyClaim } from "./identity.ts";
 
-/** Maximum number of pinned keys. For the eviction order, see {@linkcode PinnedPeers}. */
+/**
+ * Maximum number of peers whose public keys this node remembers (pins). {@linkcode PinnedPeers} describes
+ * which are dropped first.
+ */
 export const MAX_PINNED_PEERS = 16_384;
 
 /** The public key that this node has remembered (pinned) for a peer, and expects from it in the future. */

@@ -207,8 +207,8 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /**
-   * Stops holding connections to a workload while it sleeps, because its IP address may be reassigned to
-   * another workload.
+   * Closes a workload's gate, which holds its incoming connections in the kernel while it sleeps. This is
+   * needed because the workload's IP address may be reassigned to another workload.
    */
   forget(id: string): void {
     this.#gates.get(id)?.[Symbol.dispose]();

@@ -37,7 +37,7 @@ export interface Found {
   /** Path of the executable to install; undefined if it is installed already. */
   executable: string | undefined;
   service: ServiceState;
-  /** Text that replaces the existing settings, if they must change. */
+  /** New content of the agent's settings file. Absent if the existing settings need not change. */
   newSettings?: string;
   /** HTTP proxy to add to the settings, unless they already configure one. */
   proxy?: ProxySettings;

@@ -47,8 +47,8 @@ export function transcriptHash(
 }
 
 /**
- * Returns the transcript with the role as a prefix. This prevents reflection attacks, in which a peer sends a node's own proof back
- * to it.
+ * Returns the handshake's transcript prefixed with the role, client or server, of the side that proves its
+ * identity. This prevents reflection attacks, in which a peer sends a node's own proof back to it.
  */
 export function inRole(role: Role, transcript: Uint8Array): Uint8Array {
   return Uint8Array.of(...new TextEncoder().encode(`${role}\0`), ...transcript);

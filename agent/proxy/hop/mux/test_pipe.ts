@@ -131,7 +131,10 @@ export class PipeEnd implements Conn {
 
   constructor(private readonly out: Wire, private readonly into: Wire) {}
 
-  /** Whether this end is stalled: data that it sends is accepted, but not delivered. */
+  /**
+   * Stalls or resumes this end of the test pipe. While it is stalled, its writes succeed, but the data is not
+   * delivered.
+   */
   set isStalled(isStalled: boolean) {
     this.out.isStalled = isStalled;
   }

@@ -23,7 +23,7 @@ export interface StartFailure {
   count: number;
   /** Whether the error is non-retryable. */
   isFinal: boolean;
-  /** Earliest time of the next attempt, milliseconds since the epoch. */
+  /** Earliest time at which the rollout step is tried again, in milliseconds since the epoch. */
   retryMs: number;
 }
 

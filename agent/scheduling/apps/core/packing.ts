@@ -13,8 +13,8 @@ export interface Bundle {
   /** Workload ids of the replicas in the bundle. */
   ids: readonly string[];
   /**
-   * Names of the services to which the replicas belong. Bundles (sets of replicas that share a node) whose
-   * lists begin with the same service are spread across nodes.
+   * Names of the services to which the replicas in this bundle belong. Two bundles whose lists begin with the
+   * same service are spread across nodes.
    */
   services: readonly string[];
   /**

@@ -82,8 +82,8 @@ export class LeftVolumes {
       ...registers.keys().filter((name) => slotOfVolume(name) === id),
     ];
     return groupsOf(this.#slots(application, releases), volumesOf).flatMap(({ members, volumes }) => {
-      // Skip a name that two volumes have, which can happen after a network partition. The operator has to
-      // choose between them.
+      // Look up the volumes by name. Skip a name that two volumes have, which can happen after a network
+      // partition, because the operator has to choose between them.
       const held = volumes.map((name) => registers.get(name) ?? []).filter(({ length }) => length === 1);
       return this.#movesOf(members, { application, action, held: held.flat() });
     });

@@ -10,7 +10,7 @@ export interface ProjectKey {
   application: { name: string };
 }
 
-/** The accesses that the user has allowed for a project. */
+/** What the user has allowed a Compose project to access on the host, as stored between deployments. */
 export interface StoredConsent {
   /**
    * Keys of the accesses outside the project directory that the user has allowed. They stay allowed even when

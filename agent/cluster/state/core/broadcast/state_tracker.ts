@@ -456,7 +456,10 @@ export class FetchPlan {
     if (!this.#underWay.delete(nodeId)) this.satisfied(nodeId);
   }
 
-  /** Cancels a pending fetch, because the state has arrived by gossip or from another node. A running fetch continues. */
+  /**
+   * Cancels a scheduled fetch of a node's state, because that state has arrived by gossip or from another
+   * node. A fetch that is already running continues.
+   */
   satisfied(nodeId: string): void {
     const need = this.#waiting.get(nodeId);
     if (need === undefined) return;
