@@ -426,7 +426,7 @@ export class Serf implements AsyncDisposable {
     return this.#keyQuery("remove-key", key, options);
   }
 
-  /** Lists the keys of every member. */
+  /** Lists the gossip encryption keys that the members have installed. */
   listKeys(options?: { timeoutMs?: number }): Promise<KeyResult> {
     return this.#keyQuery("list-keys", NO_BYTES, options);
   }

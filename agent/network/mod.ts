@@ -158,8 +158,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     return proxy.setSiteSettings({ baseDomain, suspendedBaseDomain, hstsSeconds, trustedProxies });
   };
   stack.defer(settings.listen(setSiteSettings));
-  // Sends the settings to the proxy before any route opens a port to clients. If the proxy fails here, the
-  // replacement proxy starts with these settings.
+  // Send the base domain, HSTS and trusted proxy settings to the proxy before any route opens a port to
+  // clients. If the proxy process fails here, its replacement starts with these settings.
   setSiteSettings().catch((error) =>
     log.error("cannot give the proxy its settings", { reason: reasonOf(error) })
   );

@@ -40,8 +40,9 @@ export interface MethodRule<Response = Message> extends AccessRule {
   /** Returns the part of a unary response that a client with a scope may see. */
   filter?(response: Response, scope: Scope): Response;
   /**
-   * Set if the call succeeds without a majority, although a conflicting change on the other side of a
-   * partition could later override it. The client then gets a warning.
+   * Set for a call that succeeds even if the node cannot reach a majority of the cluster. The client then
+   * gets a warning, because a conflicting change on the other side of the partition could later override this
+   * one.
    */
   isOverridable?: true;
   /**

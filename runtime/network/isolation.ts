@@ -35,7 +35,7 @@ export class Isolation {
   readonly #virtualNetwork: string | undefined;
   readonly #proxyHosts: readonly string[] | undefined;
   #access = NO_ACCESS;
-  /** The containers in the table, by address. */
+  /** The containers for which the nft table has isolation rules, by IP address. */
   #containers = new Map<string, IsolatedContainer>();
   #routed: Routed = [];
   /** The nft rules that all containers share, as nft listed them after the last {@linkcode apply}. */

@@ -133,7 +133,10 @@ export class VethLinks {
     for (const [name, value] of vethSettings(hostInterface, this)) await this.#writeSysctl(name, value);
   }
 
-  /** Stops watching a link. Call it before the link or its namespace is removed. */
+  /**
+   * Stops monitoring and repairing a container's veth pair. Call this before the pair or its network
+   * namespace is removed.
+   */
   forget({ hostInterface }: VethLink): void {
     this.#wanted.delete(hostInterface);
   }

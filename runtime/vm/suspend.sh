@@ -98,7 +98,8 @@ write_file() (
   dd if=$FILE iflag=nocache count=0 || true
 ) 2>/dev/null
 
-# save ROOM_MIB: writes the memory of a frozen guest to the file, and leaves the guest intact.
+# save ROOM_MIB: writes the memory of a frozen guest to $FILE, and leaves the guest intact. Refuses unless
+# the memory is smaller than ROOM_MIB, the available disk space in MiB.
 save() {
   local used_mib
   ! has_deleted_file || refuse "a deleted file is open" || return

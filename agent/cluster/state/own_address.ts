@@ -189,7 +189,7 @@ function best(addresses: readonly LocalAddress[], outward: string | undefined): 
   return addresses.find(({ address }) => address === chosen);
 }
 
-/** Reports whether any of the hosts is in the subnet of an address. */
+/** Reports whether any of the `hosts` is in the same subnet as this local address. */
 function hasAny({ address, cidr }: LocalAddress, hosts: readonly string[]): boolean {
   const family = (host: string) => isIPv6(host) ? "ipv6" : "ipv4";
   const subnet = new BlockList();

@@ -217,7 +217,10 @@ export class Observer {
     return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), ...this.#withoutAgent(nodeId, workload) };
   }
 
-  /** Returns the evidence that an instance is still working while its agent is down. */
+  /**
+   * Returns the signs that a workload is still working while its node's agent is down: whether that node's
+   * proxy still serves, and when the workload was last seen working.
+   */
   #withoutAgent(
     nodeId: string,
     { id, mirrored, status, sourceRequest }: WorkloadState,

@@ -395,7 +395,10 @@ const MONOTONIC_IN_RUN = [
   "oom_kills",
 ] as const;
 
-/** Checks that the values within a proof are consistent. Returns the contradiction, or undefined if there is none. */
+/**
+ * Checks that the values within one proof (a signed report of resource use) are consistent. Returns a
+ * description of the contradiction, or undefined if there is none.
+ */
 export function contradiction(body: ProofBody): string | undefined {
   if (body.memory_bytes > body.memory_peak_bytes) return "memory_bytes is beyond its peak";
   if (body.cpu_us > cpuBound(body, body.wall_ms)) {

@@ -299,8 +299,8 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
 }
 
 /**
- * Returns the lines about copies, snapshots, data paths and warnings. Volumes with the same state share a
- * line.
+ * Returns the lines of output that describe the volumes' copies, snapshot support, replication method and
+ * warnings. Volumes with the same state share a line.
  */
 function copyLines(volumes: readonly Volume[]): string[] {
   const images = volumes.filter(({ wantedCopies, snapshots }) => wantedCopies > 0 || snapshots);

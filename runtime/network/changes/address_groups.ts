@@ -9,7 +9,10 @@ export interface AddressGroup {
   destinations: readonly string[];
 }
 
-/** The nft sets that hold address groups, and the match conditions that find a packet's group. */
+/**
+ * The nft sets and match conditions that test whether a packet's source and destination are in the same group
+ * of addresses.
+ */
 export interface GroupLookup {
   sets: NamedSet[];
   /**

@@ -48,7 +48,7 @@ export interface Rule {
 export interface BaseChain {
   /** The program that lists and changes this chain. */
   tool: "nft" | "iptables-nft" | "iptables-legacy";
-  /** `ip`, `ip6` or `inet`. */
+  /** The netfilter address family of the chain's table: `ip`, `ip6` or `inet`. */
   family: string;
   table: string;
   name: string;

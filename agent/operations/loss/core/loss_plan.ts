@@ -180,7 +180,7 @@ export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
   return atMs === undefined && movedTo === undefined && mirror === undefined;
 }
 
-/** Returns the error for nodes that cannot be declared lost. */
+/** Returns the error with which `node lost` refuses to declare a node lost. */
 export function refusal(code: RuntimeError["code"], name: string, reason: string): RuntimeError {
   return new RuntimeError(code, `Cannot declare "${name.slice(0, 128)}" lost: ${reason}`);
 }

@@ -6,7 +6,7 @@ import type { Content, Service } from "../../../../proto/gen/hypercore/v1/app_pb
 /** Length of the HMAC key from which the names of stored file contents are derived, in bytes. */
 const KEY_BYTES = 32;
 
-/** Services with the contents of their files. */
+/** An application's services, together with the contents of the files that they mount. */
 interface Files {
   services: readonly Service[];
   contents: readonly Content[];

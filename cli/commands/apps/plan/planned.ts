@@ -40,7 +40,10 @@ export interface Migration {
   readonly paragraph: Paragraph;
   /** The migration's fields in the result of `--json`. */
   readonly json: object;
-  /** Tells the user what to change now that the cluster runs the project. */
+  /**
+   * After a successful migration from Docker, prints what the user still has to adjust now that the cluster
+   * runs the project.
+   */
   reportSuccess(): Promise<void>;
 }
 

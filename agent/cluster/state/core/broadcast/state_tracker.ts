@@ -375,7 +375,7 @@ export function cordonNote(node: string, cordoned: boolean): string {
 
 interface Need {
   dueMs: number;
-  /** Timer that expires when the fetch is due. */
+  /** Timer that fires when it is time to fetch the node's state. */
   timer?: Timer;
   failures: number;
   /**

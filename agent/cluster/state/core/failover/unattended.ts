@@ -28,7 +28,7 @@ interface Case {
    */
   isLive: boolean;
   changedMs: number;
-  /** Number of times that the agent has started since this workload has been tracked. */
+  /** How many times the agent on the workload's node has started since this entry was created. */
   starts: number;
   /**
    * What the volumes' mirrors have reported about the workload's writes since its agent went down. Set only
