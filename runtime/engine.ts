@@ -312,7 +312,7 @@ export interface ContainerInfo {
   image: string;
   imageDigest: string;
   runtime: string;
-  /** Absent unless the runtime is `vm`. */
+  /** Details of the container's virtual machine. Absent unless the runtime is `vm`. */
   vm?: VmInfo;
   labels: Record<string, string>;
   status: ContainerStatus;

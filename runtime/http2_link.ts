@@ -87,7 +87,7 @@ export class Http2Link {
     });
   }
 
-  /** Whether new calls can be started. */
+  /** Whether new calls can be started on this HTTP/2 connection. */
   get isOpen(): boolean {
     return !this.#isRetired && !this.#session.closed && !this.#session.destroyed;
   }

@@ -52,7 +52,8 @@ export async function answerRollout(
 ): Promise<UniversalServerResponse> {
   const stream = await handler(streamingRequest(request));
   const report = await readStream(stream.body!);
-  // Copies the warning from the header into the body, because curl does not show headers by default.
+  // If the rollout's response has a warning in an HTTP header, copy it into the body, because curl does not
+  // show headers by default.
   const warning = stream.header?.get(WARNING_HEADER);
   if (warning) report.result.outcome?.warnings.push(warning);
   const { status, ...error } = verdictOf(report);

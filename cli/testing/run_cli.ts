@@ -21,7 +21,9 @@ export interface CliWorld {
   onRaw?: (raw: boolean) => void;
   onOut?: (text: string) => void;
   onErr?: (text: string) => void;
-  /** Called before each call of a local agent, if the token comes from `files`. */
+  /**
+   * Called before each API call to a local agent, if the command reads its API token from the fake `files`.
+   */
   onCall?: () => void;
 }
 

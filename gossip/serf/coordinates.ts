@@ -12,7 +12,10 @@ const GRAVITY_RHO = 150;
 const ZERO = 1e-6;
 const MAX_RTT_S = 10;
 
-/** Offsets into a node's record. The record is a flat array: the node's coordinate, followed by its latest round-trip times. */
+/**
+ * Offsets of the fields in the flat array that is stored for each node. The array has the node's network
+ * coordinate, followed by its latest round-trip times.
+ */
 const ERROR = DIMENSIONS;
 const ADJUSTMENT = DIMENSIONS + 1;
 const HEIGHT = DIMENSIONS + 2;

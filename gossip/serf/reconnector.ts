@@ -80,7 +80,10 @@ export class Reconnector {
     this.#rejoiner.start(first.length > 0 ? first : later, remembered);
   }
 
-  /** Stores the address of a failed member that has been removed from the list. */
+  /**
+   * Stores the address of a failed member that has been removed from the member list, so that it can still be
+   * contacted.
+   */
   remember(member: Member): void {
     this.#forgotten.remember({ name: member.name, endpoint: member.endpoint });
   }

@@ -47,7 +47,10 @@ export async function deleteOrphanedLeases(client: ContainerdClient, signal?: Ab
   return leases.length;
 }
 
-/** Adds a snapshot to a lease. The snapshot need not exist yet. */
+/**
+ * Adds a snapshot to a containerd lease, which protects it from garbage collection. The snapshot need not
+ * exist yet.
+ */
 export async function leaseSnapshot(
   client: ContainerdClient,
   snapshot: { snapshotter: string; key: string },

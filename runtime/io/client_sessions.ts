@@ -137,7 +137,7 @@ class ClientSession extends PipedProcess {
   #hasClient = false;
   readonly #timer: ReturnType<typeof setTimeout>;
 
-  /** `logPath` is the container's log, to which the output is appended. */
+  /** Starts a session whose process output is appended to the container's log at `logPath`. */
   constructor(options: PipedProcessOptions, { logPath, log }: { logPath: string; log: Log }) {
     super(options);
     this.#log = log;

@@ -3,7 +3,10 @@ import { AbortScope, sleep } from "./async.ts";
 export interface GuardOptions {
   /** Checks that are repeated every `everyMs` while the work runs. A check throws to abort the work. */
   checks: readonly { everyMs: number; check: (signal: AbortSignal) => Promise<void> }[];
-  /** Called after a check has failed, to unblock work that does not react to the abort signal. */
+  /**
+   * Called after one of the periodic `checks` has failed, to interrupt work that does not react to the abort
+   * signal.
+   */
   unblock?: () => Promise<void>;
   signal: AbortSignal;
 }

@@ -29,7 +29,10 @@ const UNKNOWN_BODY = "?";
  */
 export class Isolation {
   readonly #nft: Nft;
-  /** Batches the changes for individual containers, which are frequent when many containers start at once. */
+  /**
+   * Combines the nft changes for individual containers into batches. Such changes are frequent when many
+   * containers start at once.
+   */
   readonly #changes = new GroupCommit((script, signal) => this.#nft.change(script, signal));
   readonly #subnet: Subnet;
   readonly #virtualNetwork: string | undefined;

@@ -98,7 +98,7 @@ export async function checkContainment(
   }
 }
 
-/** Returns the paths that can be mounted and are not empty directories. */
+/** Returns those of the given host paths that can be mounted and are not empty directories. */
 export async function findSources(
   paths: readonly string[],
   allowed: readonly AllowedPath[],

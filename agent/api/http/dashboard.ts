@@ -178,7 +178,7 @@ async function readSource(file: string): Promise<Uint8Array> {
   if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, directory));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["bundle", "--quiet", "--platform", "browser", BUNDLES[file]],
-    cwd: directory, // Deno looks for its configuration file in the working directory.
+    cwd: directory, // run in the dashboard's directory, because Deno looks for its configuration file in the working directory
   }).output();
   if (!success) throw new Error(`Cannot bundle the dashboard: ${Buffer.from(stderr)}`);
   return stdout;

@@ -96,8 +96,8 @@ export class CertificateOrders implements Disposable {
   /** Times at which certificate orders became due, by domain, milliseconds since the epoch. */
   readonly #dueSince = new Map<string, number>();
   /**
-   * For each domain whose stored retry time is implausibly far in the future: the stored time, and the time
-   * that is used instead.
+   * For each domain whose certificate order has a stored retry time that is implausibly far in the future:
+   * that stored time, and the time at which the order is actually retried.
    */
   readonly #misdated = new Map<string, { storedMs: number; dueMs: number }>();
   readonly #running = new Map<string, Promise<void>>();

@@ -30,8 +30,9 @@ export interface OffsiteServiceOptions {
 }
 
 /**
- * Returns the service through which other nodes involve this node in offsite backups. Each call first fetches
- * the caller's records, because a client may have just changed the target or other records.
+ * Returns the RPC service through which other nodes make this node take part in offsite backups, or
+ * coordinate them. Each call first fetches the calling node's cluster records, because a user may have just
+ * changed the offsite settings or other records there.
  */
 export function offsiteNodeService(
   { coordinator, uploader, recordSync }: Pick<OffsiteServiceOptions, "coordinator" | "recordSync"> & {

@@ -107,7 +107,7 @@ export class Forwarder {
     const run = async () => {
       using scope = new AbortScope([this.#signal, canceled.signal], { timeoutMs: RESPONSE_MS });
       const server = { hostname, port: this.#port, signal: scope.signal };
-      // Without a response, the server is unreachable or has timed out.
+      // If the name server is unreachable or times out, leave the response undefined.
       exchange.response = await (isTcp ? askByTcp : askByUdp)(query, server).catch(() => undefined);
       this.#ended(exchange);
       onEnd();

@@ -24,7 +24,7 @@ export interface Endpoint {
   port: number;
 }
 
-/** The datagrams of one client. */
+/** The datagrams that one client exchanges over a UDP socket that many clients share. */
 export interface ClientDatagrams extends Datagrams {
   /** IP address of the client. */
   readonly hostname: string;

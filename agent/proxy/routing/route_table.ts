@@ -149,7 +149,7 @@ export class RouteTable {
     return current !== undefined && candidates(current).includes(upstream);
   }
 
-  /** Reports whether the node of a workload counts as unreachable. */
+  /** Reports whether the node of the workload `id`, which is routed on `hostPort`, counts as unreachable. */
   isLost(hostPort: number, id: string): boolean {
     return outageOf(this.#workload(hostPort, id))?.isLost === true;
   }

@@ -100,7 +100,8 @@ export class PasswordChecks {
   /** Runs the waiting password checks, one at a time. Never rejects. */
   async #run(): Promise<void> {
     this.#isRunning = true;
-    // The iteration of a map also visits the entries that are added during it.
+    // Run one password check per client in turn. The loop also visits the clients that are added to the map
+    // while it runs.
     for (const [client, checks] of this.#turns) {
       const [check] = checks;
       checks.delete(check);

@@ -98,8 +98,8 @@ export class Sites {
   }
 
   /**
-   * Reports whether {@linkcode answer} can return a response to any request on a client connection. If not, callers can skip the
-   * call.
+   * Reports whether the proxy might respond to a request on this client connection by itself, with a redirect
+   * or an ACME challenge response. If not, {@linkcode answer} need not be called.
    */
   mayAnswer({ hostPort, secure, hop }: { hostPort: number; secure: boolean; hop?: unknown }): boolean {
     if (hop) return false;

@@ -321,7 +321,7 @@ export const TAKEOVER_MS = 10_000;
 /** Decision of a node about the next run of a schedule: start it, record it as missed, or check again at `untilMs`. */
 export type Decision =
   | { kind: "start"; dueMs: number }
-  /** All runs that were due from `dueMs` to `untilMs` were missed. */
+  /** Record as missed all runs of the schedule that were due from `dueMs` to `untilMs`. */
   | { kind: "miss"; dueMs: number; untilMs: number }
   | { kind: "wait"; untilMs: number };
 

@@ -5,7 +5,7 @@ import { recentShutdowns, shutsDownTooOften } from "./core/failback.ts";
 
 const FILE = "shutdowns.json";
 
-/** The content of the file `shutdowns.json`. */
+/** The content of the file `shutdowns.json`, which records this machine's planned shutdowns. */
 interface Stored {
   /** Times of this machine's recent planned shutdowns, in milliseconds since the epoch. */
   timesMs: number[];

@@ -640,7 +640,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
-  /** Resolves once a process may start with a volume. */
+  /**
+   * Waits until a workload's process may start with a volume: this node must have the volume and, if it needs
+   * a lease, a valid one. Also mounts a mirrored volume.
+   */
   async #require(name: string, signal: AbortSignal | undefined): Promise<void> {
     if (isAnonymous(name)) return;
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });

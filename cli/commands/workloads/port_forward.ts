@@ -59,7 +59,8 @@ async function carry(connection: Deno.TcpConn, { id, port, api, io, signal }: De
   async function* messages() {
     yield { request: { case: "start", value: { id, port } } } as const;
     const buffer = new Uint8Array(CHUNK_BYTES);
-    // Use `read` rather than `readable`, because the end of that stream would close both directions.
+    // Call the connection's `read` method instead of using its `readable` stream, because the end of that
+    // stream would close the connection in both directions.
     for (let count; (count = await connection.read(buffer).catch(() => ended.abort()));) {
       yield { request: { case: "data", value: buffer.slice(0, count) } } as const;
     }

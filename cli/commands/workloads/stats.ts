@@ -71,7 +71,8 @@ interface Measured {
 }
 
 async function read(api: Api, given: readonly string[], signal: AbortSignal): Promise<ReadStatsResponse> {
-  // Names are expanded for each sample, because the replicas of an application can change.
+  // Resolve the given names to workloads again for each sample, because the replicas of an application can
+  // change.
   const { workloads } = await expandNames(api, given, signal);
   const ids = workloads.map(({ id }) => id);
   if (ids.length === 0 && given.length > 0) {

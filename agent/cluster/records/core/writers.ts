@@ -66,8 +66,8 @@ export class Writers {
   readonly #isEnforced: () => boolean;
 
   /**
-   * `isEnforced` reports whether nodes must be enrolled to be members. If not, every node that is not revoked
-   * may write records.
+   * Creates the rules for whose records this node accepts. `isEnforced` reports whether nodes must be
+   * enrolled to be members. If not, every node that is not revoked may write records.
    */
   constructor(table: RecordTable, { selfId, isEnforced }: { selfId: string; isEnforced: () => boolean }) {
     this.#table = table;

@@ -125,8 +125,9 @@ function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
 }
 
 function overlap(a: StoredIncident, b: StoredIncident): boolean {
-  // Tolerance for comparing the times of two nodes' records of an incident, because nodes see a short
-  // incident at slightly different times.
+  // Allow some tolerance when comparing the times at which two nodes recorded an incident, because nodes see
+  // a short incident at slightly different times. There is no tolerance if the incident is about a node being
+  // down.
   const slackMs = isAboutNode(a) ? 0 : SAME_EVENT_MS;
   return a.startedAtMs <= (b.endedAtMs || Infinity) + slackMs &&
     b.startedAtMs <= (a.endedAtMs || Infinity) + slackMs;

@@ -106,7 +106,7 @@ export function garbageOf(
 }
 
 export interface EvictionOptions {
-  /** The amount of space to free. */
+  /** How much space to free in the quotas for revisions and file contents. */
   lack: QuotaSpace;
   /** Keys of additional revisions and file contents that must not be deleted. */
   needed: ReadonlySet<string>;

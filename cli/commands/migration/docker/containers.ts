@@ -123,7 +123,7 @@ function idsOf(containers: readonly { id: string }[]): string[] {
   return containers.map(({ id }) => id);
 }
 
-/** Returns a container's restart policy as `docker update` takes it. */
+/** Returns a container's restart policy in the format of `docker update --restart`. */
 function policyOf({ HostConfig: { RestartPolicy: { Name, MaximumRetryCount } } }: DockerContainer): string {
   return (Name || "no") + (MaximumRetryCount > 0 ? `:${MaximumRetryCount}` : "");
 }
