@@ -210,8 +210,8 @@ export class Ballast implements AsyncDisposable {
   }
 
   /**
-   * Allocates the large ballast file, once the disk has free space for twice the file's size in addition to
-   * the reserve.
+   * Allocates the large ballast file, which reserves disk space. Does so only once the disk's free space
+   * exceeds the reserve by twice the file's size.
    */
   async #restoreLargeFile(): Promise<void> {
     const path = `${this.#dataDir}/${LARGE_FILE}`;

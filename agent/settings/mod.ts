@@ -77,7 +77,10 @@ export class NodeSettings {
     return name in this.#cluster.suspended;
   }
 
-  /** Calls `apply` after each change, and waits for its result. Returns a function that removes the listener. */
+  /**
+   * Calls `apply` after each change of the effective settings, and waits for its result. Returns a function
+   * that removes the listener.
+   */
   listen(apply: () => unknown): () => void {
     this.#listeners.add(apply);
     return () => this.#listeners.delete(apply);

@@ -26,7 +26,8 @@ export interface Challenge {
 /** Parses a `WWW-Authenticate` header. Returns the supported challenges, bearer first. */
 export function parseChallenges(header: string): Challenge[] {
   const challenges: Challenge[] = [];
-  // A scheme is followed by a comma-separated list of name=value; a word without "=" starts the next scheme.
+  // In the header, each authentication scheme is followed by comma-separated name=value parameters. A word
+  // without "=" starts the next scheme.
   const token = /([A-Za-z0-9!#$%&'*+.^_`|~-]+)(?:\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,"]+)))?/g;
   let current: Challenge | undefined;
   for (const match of header.matchAll(token)) {

@@ -103,7 +103,10 @@ class Selection {
     throw failure ?? this.#nothingSuits(entries);
   }
 
-  /** Returns the entries of an index that may suit this machine, in order of preference. */
+  /**
+   * Returns the entries of a multi-platform image's index that may run on this machine, in order of
+   * preference.
+   */
   #inOrder(entries: readonly Descriptor[]): Descriptor[] {
     const rated = entries.flatMap((entry) => {
       const suits = entry.platform === undefined ? 0 : suitability(entry.platform, this.#options.host);

@@ -64,7 +64,7 @@ export type BlockImage = Pick<
  */
 export class Hashing {
   readonly turn = new Semaphore(1);
-  /** Number of blocks that were hashed so far. */
+  /** Number of disk blocks that this node has hashed so far, across all volume images. */
   blocks = 0;
 }
 

@@ -12,7 +12,10 @@ const FIRST_CHANGE_TIMEOUT_MS = 120_000;
  * their own rules.
  */
 export const MAX_LISTING_BYTES = 64 << 20;
-/** Maximum number of tables that are checked to find the one on which nft crashes. */
+/**
+ * When nft crashes, the nft tables are checked to find the one that causes the crash. This is the maximum
+ * number of tables to check.
+ */
 const MAX_SUSPECTS = 32;
 
 /**

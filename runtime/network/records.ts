@@ -70,7 +70,10 @@ export class NetworkRecords {
     }
   }
 
-  /** Transfers a network's record to another container, atomically. */
+  /**
+   * Atomically renames the file that describes a container's network, so that the network belongs to the
+   * container `to` instead of `from`.
+   */
   async rename(from: string, to: string): Promise<void> {
     await Deno.rename(this.#path(from), this.#path(to));
   }

@@ -151,8 +151,8 @@ export class VolumeStore {
       `Cannot create volume "${volume.name}": it exists already`,
     );
     if (await isDirectory(path)) throw refusal;
-    // The temporary directory has the prefix of removed volumes, so that `clean` deletes it if the creation
-    // is interrupted.
+    // Build the volume in a temporary directory whose name has the same prefix as removed volumes. If the
+    // creation is interrupted, `clean` then deletes the directory.
     const draft = `${this.dir}/${REMOVED}${crypto.randomUUID()}`;
     await makeDirectory(draft, { mode: 0o700 });
     try {

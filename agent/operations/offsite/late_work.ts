@@ -22,7 +22,10 @@ export interface TimedWork {
    * deadline continues in the background and ignores this signal.
    */
   signal: AbortSignal;
-  /** Receives an error that the work throws after the deadline. */
+  /**
+   * Called if this part of the offsite backup fails after it has missed its deadline and continued in the
+   * background.
+   */
   onLateError(error: unknown): void;
 }
 

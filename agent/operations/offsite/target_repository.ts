@@ -307,8 +307,8 @@ export class TargetRepository implements AsyncDisposable {
   async #run(args: readonly string[], run: Run = {}): Promise<string> {
     let result = await this.#spawn(args, run);
     if (!result.isOk && resticFailure(result.stderr, this.target).code === "conflict") {
-      // `unlock` removes only the locks of processes that have exited, or have not refreshed their lock for
-      // half an hour.
+      // The repository is locked, so remove stale locks and try again. `restic unlock` removes only the locks
+      // of processes that have exited, or have not refreshed their lock for half an hour.
       await this.#spawn(["unlock"], { timeoutMs: QUERY_TIMEOUT_MS });
       result = await this.#spawn(args, run);
     }

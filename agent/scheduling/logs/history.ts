@@ -26,7 +26,10 @@ export class History {
   readonly rests = new Map<ListedLog, LogRange>();
   readonly #request: ReadLogsRequest;
   readonly #reader: Pick<NodeReader, "read" | "nodeName" | "signal">;
-  /** Controllers that abort all reads from a node that is too slow, by node id. */
+  /**
+   * One abort controller per node, by node id. It aborts all reads of that node's logs if the node is too
+   * slow.
+   */
   readonly #nodes = new Map<string, AbortController>();
   /** Failures that have not been reported to the client yet. */
   readonly #missing: Missing[] = [];

@@ -331,7 +331,10 @@ class ResticGateway implements AsyncDisposable {
     return new Response(JSON.stringify(files), { headers: { "content-type": LIST_TYPE } });
   }
 
-  /** Reads a range, and stops restic if the file ends too early: restic would take the short response for a network error, and retry. */
+  /**
+   * Reads a byte range of a repository file for restic. Stops restic if the file ends too early, because
+   * restic would take the short response for a network error, and retry.
+   */
   async *#read(file: FileName, range: ByteRange, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     let missing = range.length ?? 0;
     for await (const chunk of this.#options.files.read(file, range, signal)) {

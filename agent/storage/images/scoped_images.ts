@@ -76,8 +76,8 @@ export class ScopedImages {
     const end = new AbortController();
     using both = new AbortScope([options.signal, end.signal]);
     const { signal } = both;
-    // Watch the disk during the load, because an archive's size does not reveal the size of its unpacked
-    // files.
+    // Keep checking the free disk space while the image archive is loaded, because the archive's size does
+    // not reveal the size of its unpacked files.
     const watch = async () => {
       for (;;) await sleep(CHECK_MS, signal).then(() => this.#requireReserve(name));
     };

@@ -133,8 +133,8 @@ export function copyService(
       blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),
     }),
     async checksums({ copy, first, count, blocks }, call) {
-      // Expand the range into a list of blocks. If `count` is too large, the list stays empty, and the mirror
-      // rejects the request.
+      // Expand the requested range, given by `first` and `count`, into a list of blocks to checksum. If
+      // `count` is too large, the list stays empty, and the mirror rejects the request.
       if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
       // Hold the copy's lock only to look up the mirror. The checksums are computed outside the lock, so that
       // a takeover and the primary's other calls need not wait for them.

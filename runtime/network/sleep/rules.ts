@@ -118,7 +118,10 @@ export class SleepRules {
     return counts.some((count) => count > 0);
   }
 
-  /** Returns the iptables rules that exist, once per duplicate. */
+  /**
+   * Returns the agent's existing iptables rules for queueing packets to sleeping containers. A rule that
+   * exists several times is listed that many times.
+   */
   async presentQueueRules(): Promise<string[]> {
     return (await Promise.all(this.#families().map((family) => this.#present(family)))).flat();
   }

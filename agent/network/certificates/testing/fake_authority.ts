@@ -68,7 +68,7 @@ export class FakeAuthority {
 
   constructor(readonly nowMs: () => number) {}
 
-  /** Forgets all accounts and orders. */
+  /** Makes this fake certificate authority forget all of its accounts and orders. */
   forget(): void {
     this.#accounts = new Map();
     this.orders.length = 0;

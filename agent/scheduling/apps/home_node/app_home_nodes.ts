@@ -98,7 +98,10 @@ export class AppHomeNodes {
     );
   }
 
-  /** Returns the volumes of other applications that were shared between projects in Docker. */
+  /**
+   * Returns the volumes that were shared between projects in Docker, and that now belong to applications
+   * other than `asking`.
+   */
   volumesSharedWith(asking: string): SharedVolume[] {
     const { store, volumeRecords: { homes } } = this.#options;
     return [...store.allDirectories()].flatMap(([application, stored]) => {

@@ -55,8 +55,8 @@ export class StateTracker {
   readonly #early = new Map<string, StateUpdate[]>();
   readonly #notedMs = new Map<string, number>();
   /**
-   * Current or scheduled fetch of all nodes' states from a single peer. Needed when this node joins the cluster, and when the owner
-   * of a state does not respond.
+   * The current or scheduled request to a single peer for the states of all nodes. It is needed when this
+   * node joins the cluster, and when a node does not respond to requests for its own state.
    */
   #all: { dueMs: number; askedMs?: number; nodeId?: string; attempts: number } = {
     dueMs: Infinity,

@@ -154,7 +154,10 @@ export const FRAGMENT_WORKLOADS = 10;
 export const MAX_PROVEN_WORKLOADS = 64;
 /** Maximum size of a fragment's payload, in bytes. */
 export const FRAGMENT_BYTES = MAX_EVENT_BYTES - EVENT_OVERHEAD_BYTES - GOSSIP.stateBroadcast.length;
-/** Reassembly timeout of a broadcast, in milliseconds. After the timeout its fragments are dropped. */
+/**
+ * Timeout for reassembling the fragments of a state that a node of the upstream Go implementation has
+ * broadcast, in milliseconds. After the timeout, the fragments are dropped.
+ */
 export const REASSEMBLY_MS = 30_000;
 /**
  * Maximum number of broadcasts per node that are reassembled at the same time. If there are more, the oldest

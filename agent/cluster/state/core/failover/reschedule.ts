@@ -110,7 +110,10 @@ interface Case {
   /** Earliest time of the next attempt to reschedule the workload, in milliseconds. */
   notBeforeMs: number;
   failures: number;
-  /** Attempt in progress: its start time, and the generation of the new instance. */
+  /**
+   * The attempt to reschedule the workload that is in progress, if any: its start time, and the generation of
+   * the workload's new instance.
+   */
   under?: { sinceMs: number; generation: bigint };
   /** Whether this node made the latest known attempt to reschedule the workload. */
   isOwn: boolean;

@@ -18,8 +18,8 @@ import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts
 interface Case {
   nodeId: string;
   /**
-   * Start of the time for which the workload may keep running without its agent before it fails over; see
-   * {@linkcode AGENT_GRACE_MS}.
+   * A workload may keep running without its agent for a grace period ({@linkcode AGENT_GRACE_MS}) before it
+   * fails over. This is the time at which that period began.
    */
   countedMs: number;
   /**
