@@ -244,7 +244,10 @@ export function opensDirectory(entry: string, directory: string): boolean {
   return path !== undefined && (isWithin(path, directory) || isWithin(directory, path));
 }
 
-/** Returns the entry that grants a network share, whose `address` names the server and the exported path. */
+/**
+ * Returns the allowlist entry that grants a network share, whose `address` names the server and the exported
+ * path.
+ */
 export function shareEntry(address: string): string {
   return `${SHARE}${address}`;
 }

@@ -153,7 +153,10 @@ export interface ReplicaSpec {
   service: string;
   /** Index of the replica within its service, starting at 1. */
   slot: number;
-  /** Id of the slot, in hexadecimal digits. A replica's successors keep this id. */
+  /**
+   * Stable id of the replica's position in its service, in hexadecimal digits. Any replica that replaces this
+   * one gets the same id.
+   */
   slotId: string;
   /** Whether all requests of a client go to the same replica (sticky sessions). */
   isSticky: boolean;

@@ -388,8 +388,8 @@ export class Workload {
       ? this.container?.address
       : undefined;
     const isServing = health?.status !== "starting" ||
-      // An optional health check does not delay serving, except during a move. There, the old instance keeps
-      // serving until the new one has a health result.
+      // A workload whose health check is optional can serve before its first result. The exception is a move,
+      // during which the old instance keeps serving until the new one has a health result.
       (this.healthIsOptional && this.probationMs === 0);
     return {
       id,

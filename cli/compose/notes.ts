@@ -2,7 +2,7 @@ import { printable } from "../output/mod.ts";
 import type { Merging, Note, NoteKind } from "../output/notes.ts";
 import { positionOf, type Value } from "./value.ts";
 
-/** Maximum length of a note about a value. */
+/** Maximum length of a note for the user about a value in a Compose file. */
 const MAX_LENGTH = 1_000;
 
 /**

@@ -65,7 +65,7 @@ export class Prober {
     return this.#pending.size;
   }
 
-  /** Starts probing after a random delay of up to one interval. */
+  /** Starts probing the other gossip members, after a random delay of up to one probe interval. */
   start(): void {
     const { nowMs, random, config } = this.#ctx;
     this.#arm(nowMs + random.float() * config.probeIntervalMs);

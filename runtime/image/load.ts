@@ -343,7 +343,7 @@ function parseDockerManifest(bytes: Uint8Array): { config: string; layers: strin
 export interface ArchivedName {
   /** Complete image references, such as `docker.io/library/nginx:1`. */
   references: readonly string[];
-  /** The tag, if the archive contains no complete reference. */
+  /** The image's tag. Set only if the archive has no complete image reference. */
   tag?: string;
 }
 

@@ -11,7 +11,10 @@ export interface GuardOptions {
   signal: AbortSignal;
 }
 
-/** Runs `work`, and aborts it as soon as a check fails. Then throws the error of that check. */
+/**
+ * Runs `work` while repeating each of the `checks` at its interval. As soon as a check throws, aborts `work`
+ * and throws the check's error.
+ */
 export async function guarded(
   work: (signal: AbortSignal) => Promise<unknown>,
   { checks, unblock, signal }: GuardOptions,

@@ -419,8 +419,8 @@ export class FrontEnd {
   }
 
   /**
-   * Runs `work` with exclusive access to the daemon's monitor. First deletes the bitmap exports of earlier
-   * sessions, because an exported bitmap can be neither removed nor resized.
+   * Runs `work` with exclusive access to the QEMU daemon's monitor. First deletes the NBD exports of dirty
+   * bitmaps that earlier calls have left, because an exported bitmap can be neither removed nor resized.
    */
   async session<T>(
     work: (monitor: Monitor, signal: AbortSignal) => Promise<T>,

@@ -217,8 +217,8 @@ export class NbdPool implements Disposable {
   constructor(readonly daemon: Daemon) {}
 
   /**
-   * Runs `work` with a connection to the export `name`. The connection is closed if `work` throws. Calls for
-   * the same export must not overlap.
+   * Runs `work` with a connection to the daemon's NBD export `name`. The connection is kept for reuse, unless
+   * `work` throws. Calls for the same export must not overlap.
    */
   async use(name: string, work: (client: NbdClient) => Promise<void>): Promise<void> {
     using owned = new DisposableStack();

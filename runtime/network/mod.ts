@@ -791,8 +791,8 @@ export class ContainerNetworks implements Network {
     const record = await this.#records.read(id);
     const isProbe = id.startsWith(PROBE_ID_PREFIX);
     if (isProbe && (this.#probeId ?? id) === id) await this.table("probe").set([]);
-    // Check whether a container has taken this network from the pool of spare networks since garbage
-    // collection listed it.
+    // Check whether this is a spare network, created in advance, that a container has started to use since
+    // garbage collection listed it.
     const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);
     const cniId = record?.cniId ?? id;
     const link = record && isolatedContainer(record);

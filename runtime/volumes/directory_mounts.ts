@@ -326,7 +326,10 @@ function sourceOf({ source, options }: SpecMount) {
   return { source, isReadOnly: options.includes("ro") };
 }
 
-/** Runs `open`, and converts a `PathError` into the error for a mount that is refused. */
+/**
+ * Runs `open`, which opens a mount's source path. If it throws a `PathError`, throws an error that refuses
+ * the mount and names `source`.
+ */
 function opening<T>(source: string, open: () => T): T {
   try {
     return open();

@@ -431,9 +431,9 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Throws an Error if other nodes of this cluster run without cluster keys, because this node would lose
-   * contact with them by using its keys. Counts the nodes in `answered`, which have responded that they have
-   * no keys. Also counts known nodes that were never enrolled, even if they are down.
+   * Throws an Error if other nodes of this cluster run without cluster keys. This node has keys, so it would
+   * lose contact with those nodes. Such nodes are those in `answered`, which have responded that they have no
+   * keys, and all known nodes that were never enrolled, even if they are down.
    */
   #refuseOpenPeers(answered: readonly HostPort[]): void {
     const { enrolled } = this;

@@ -6,7 +6,10 @@ export interface StaleRoutesOptions {
   report(stale: StaleRoute): void;
 }
 
-/** Minimum interval between two reports of the same stale route, node and reason, milliseconds. */
+/**
+ * Minimum interval between two reports that the same route leads to a node which cannot serve the workload,
+ * in milliseconds. Applies only if the node and the reason are the same too.
+ */
 const REPORT_EVERY_MS = 1_000;
 /**
  * Maximum number of recent reports of stale routes that are remembered in order to suppress repeats. At the

@@ -26,7 +26,7 @@ export interface BoundRule<Target> {
 
 /** The proxy's routing rules that apply to an HTTP request. */
 export interface RuleMatch<Target> {
-  /** The rule with the longest matching path. */
+  /** The routing rule with the longest path that matches the request. */
   chosen: BoundRule<Target>;
   /**
    * The rules whose protections the request must pass: the chosen rule, and any rule whose path the request

@@ -210,7 +210,7 @@ export class Scheduler implements Disposable {
     await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", missed: 0, isStarting: false });
   }
 
-  /** Returns why a new run would overlap with the previous one, or "" if it would not. */
+  /** Returns why a new run of a scheduled job would overlap with its previous run, or "" if it would not. */
   #overlap(id: string): string {
     const previous = this.#runs(id).find(({ isLive, workload }) => isLive && !hasEnded(workload));
     if (previous !== undefined) return `run ${previous.workload.id} has not finished`;

@@ -22,7 +22,7 @@ export interface SendOptions extends OnBehalf, Pick<TransferServiceOptions, "man
 export async function sendUnused(names: readonly string[], options: SendOptions): Promise<void> {
   const { manager, volumes: { copies, handover }, network, to, signal, by } = options;
   // First make sure that this node owns the volumes. An earlier, interrupted transfer may already have
-  // released them to the target node; `takesBack` reclaims them.
+  // released them to the receiving node, in which case `takesBack` reclaims them.
   for (const name of names) if (!isAnonymous(name)) await copies.require(name, { signal, takesBack: true });
   const described = await describeVolumes(names, options);
   const used = names.find((name) => manager.usersOf(name).length > 0 || copies.reserved.has(name));

@@ -239,7 +239,8 @@ export class VolumeReceiver implements IncomingVolumes {
     return async ({ isFinal, signal = new AbortController().signal }) => {
       using operation = operations.begin(name, { kind: "move", totalBytes });
       onProgress = operation.report;
-      // Later passes send only the changes, whose size is unknown.
+      // Only the first transfer of the volume has a known size. Later transfers send only the changes, so
+      // report their total as zero.
       totalBytes = 0;
       try {
         await receiver.receive({ isFinal, signal });

@@ -174,7 +174,10 @@ export class CopyFiles {
     return await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
   }
 
-  /** Creates the file of a copy. Throws `already-exists` if this node already has it. */
+  /**
+   * Creates the disk image for a copy of a volume. Throws `already-exists` if this node already has that
+   * copy.
+   */
   async create(file: VolumeCopy, options: Parameters<BlockCopy["create"]>[0]): Promise<BlockCopy> {
     if (this.#files.has(file.id)) {
       throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);

@@ -106,8 +106,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nowMs, log } = this.#options;
     await this.taken.clean(nowMs());
-    // Finish earlier removals in the background, because that may take long, or fail for files that cannot be
-    // deleted.
+    // Finish deleting previously removed volumes in the background, because that may take long, or fail for
+    // files that cannot be deleted.
     const completeRemovals = await store.clean();
     completeRemovals().catch((error) =>
       log.error("cannot delete removed volumes", { reason: reasonOf(error) })

@@ -173,7 +173,10 @@ export class RegistryLink {
     this.#isChanged = true;
   }
 
-  /** Handles a successful health check. Returns `register` if this node is not registered and must register now. */
+  /**
+   * Handles a successful health check of the beacon registry. Returns `register` if this node is not
+   * registered there and must register now.
+   */
   healthy(nowMs: number): RegistryTask | undefined {
     this.#dueMs = nowMs + HEALTH_MS;
     return this.#state.kind === "disconnected" ? "register" : undefined;

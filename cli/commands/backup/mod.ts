@@ -23,7 +23,7 @@ export function addBackupCommands(program: Command, io: Io, finish: Finish): voi
   const backup = addCreateCommand(program, "backup") as unknown as Command;
   addCreateCommand(backup, "create");
   addListCommand(backup, "list", { io, finish });
-  // Also register the commands at the top level, where version 0.4.0 had them.
+  // Also register the `backup` subcommands as top-level commands, which they were in version 0.4.0.
   addListCommand(program, "backups", { io, finish });
   for (const parent of [backup, program]) {
     addRestoreCommands(parent, io, finish);

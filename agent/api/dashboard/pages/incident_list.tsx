@@ -11,7 +11,9 @@ import { type Episode, episodesOf, periodOf } from "./past.ts";
 
 /** Number of episodes (groups of related incidents) that are shown before the user expands the list. */
 const SHOWN = 5;
-/** Number of incidents per episode that are shown before the user expands the list. */
+/**
+ * For each failure in the list, the number of resulting incidents that are shown before the user expands it.
+ */
 const SHOWN_AFFECTED = 3;
 /** Number of downtime rows per episode that are shown before the user expands the list. */
 const SHOWN_ROWS = 10;

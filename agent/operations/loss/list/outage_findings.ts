@@ -21,8 +21,8 @@ const OUTCOMES = [
 ] as const;
 
 /**
- * Adds to the findings what happens next in an outage. The finding about an unreachable node is rewritten to
- * contain only information from `outage`.
+ * Extends the findings of the health check with a forecast of what happens next in an outage. A finding about
+ * an unreachable node is rewritten to contain only information from `outage`.
  */
 export function withOutage(findings: readonly Finding[], outage: Outage): Finding[] {
   const byOwner = Map.groupBy(outage.workloads, ({ application, name, outcome }) => {
