@@ -488,7 +488,7 @@ export interface AskOptions {
   /** Aborting this signal ends the query early. The responses received so far are returned. */
   signal?: AbortSignal;
   onAck?(from: string): void;
-  /** Called for each response on arrival. */
+  /** Called for each member's response to the query, as soon as it arrives. */
   onResponse?(from: string, payload: Uint8Array): void;
 }
 

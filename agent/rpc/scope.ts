@@ -137,7 +137,10 @@ export function rules<S extends DescMessage>(
   return { typeName, rules };
 }
 
-/** Returns the same rule for all fields in `names`, which are separated by spaces. */
+/**
+ * Returns field rules that apply `rule` to each request field in `names`, a space-separated list. Field rules
+ * say what a token with a limited scope may put into a request.
+ */
 export function all(rule: "free" | "nested" | "refused", names: string): Rules<unknown> {
   return Object.fromEntries(names.split(" ").map((name) => [name, rule]));
 }

@@ -7,7 +7,7 @@ import { slotOfVolume } from "../../runtime/volumes/generated_names.ts";
  * move together.
  */
 export interface Group<T> {
-  /** The group's members, in input order. */
+  /** The services or workloads in the group, in the order in which they were given. */
   members: T[];
   /** Names of the volumes of all members, sorted. */
   volumes: string[];

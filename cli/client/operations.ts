@@ -26,7 +26,10 @@ export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "ca
 export interface Selection {
   kinds?: readonly OperationKind[];
   volume?: string;
-  /** The application that the operation must belong to. With a list, it must belong to one of them. */
+  /**
+   * Selects only the operations on this application's volumes. With a list, selects those of any application
+   * in the list.
+   */
   application?: string | readonly string[];
 }
 

@@ -206,7 +206,10 @@ class StreamScan {
   /** Offset in the received bytes at which the next check resumes. */
   #at = 1;
   #nodesLeft: number | undefined;
-  /** Length of the whole message, once known. */
+  /**
+   * Total length of the message that is being received, in bytes. Undefined until enough of it has arrived to
+   * tell.
+   */
   #total: number | undefined;
 
   /**

@@ -83,7 +83,10 @@ export interface EngineContext {
   log: Log;
   /** Timeout for retrying clean-up while containerd is unreachable, in milliseconds; 30 s by default. For tests. */
   absenceMs?: number;
-  /** Called with the error if a rollback or clean-up is incomplete. */
+  /**
+   * Called with the error if the rollback or clean-up of an operation on the container `id` could not be
+   * completed.
+   */
   onLeft?: (id: string, error: unknown) => void;
   /** Called and awaited if the OCI runtime fails to create a container. Must not reject. */
   onRuntimeFailure?: () => Promise<void>;

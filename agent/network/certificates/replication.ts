@@ -8,7 +8,7 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 
 /** Timeout of a call that waits until a member's proxy has applied a record, in milliseconds. */
 const CONFIRM_MS = 10_000;
-/** Maximum number of concurrent calls to members. */
+/** Maximum number of members that are asked concurrently to confirm that they have applied a record. */
 const MAX_CALLS = 32;
 
 export interface ReplicationOptions {

@@ -153,7 +153,10 @@ export class Recorder implements Disposable {
     }
   }
 
-  /** Adjusts the remembered times after the system clock has jumped by `stepMs`. */
+  /**
+   * Shifts the timestamps that this recorder keeps in memory by `stepMs`, after the system clock has jumped
+   * by that amount.
+   */
   clockStepped(stepMs: number): void {
     this.#startedMs += stepMs;
     if (this.#doubtfulEndMs !== undefined) this.#doubtfulEndMs += stepMs;

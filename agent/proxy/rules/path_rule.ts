@@ -66,7 +66,7 @@ export interface HeaderRule extends Header {
 export interface Cors {
   /** Origins such as `https://example.org`, or `*` for all. */
   origins: readonly string[];
-  /** Regular expressions (RE2) for further origins. */
+  /** Regular expressions (RE2) for origins that are allowed in addition to those in `origins`. */
   originPatterns: readonly string[];
   allowsCredentials: boolean;
   allowedMethods: string;

@@ -3,7 +3,7 @@ import type { RequestHead } from "../http1/head.ts";
 
 /** Number of characters at which a batch of access log lines is sent to the main thread immediately. */
 const BATCH_CHARS = 65_536;
-/** Maximum delay before an incomplete batch is sent, milliseconds. */
+/** Maximum time for which access log entries wait to be sent in a batch that is not full, in milliseconds. */
 const BATCH_MS = 1_000;
 /** Maximum length of a field, characters; longer fields are truncated. */
 const MAX_FIELD_CHARS = 2_048;

@@ -108,7 +108,8 @@ export class WorkerHandle {
   async #sample(): Promise<void> {
     if (!this.#started || this.#skips-- > 0) return;
     const before = this.#last;
-    // Skip further samples until the worker has answered, so that calls do not pile up on a slow worker.
+    // Request no further statistics until the worker has answered this request, so that calls do not pile up
+    // on a slow worker.
     this.#skips = Infinity;
     this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
   }

@@ -128,8 +128,8 @@ export class CopyNodes {
   }
 
   /**
-   * Returns the first `count` candidates that can store a copy of `neededBytes`. Throws `precondition` if too
-   * few can.
+   * Returns the first `count` candidate nodes that can store a volume copy of `neededBytes`. Throws
+   * `precondition` if too few can.
    */
   async choose(
     candidates: readonly Candidate[],

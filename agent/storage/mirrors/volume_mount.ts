@@ -237,8 +237,8 @@ export class VolumeMount {
   }
 
   /**
-   * Returns whether a previous agent has left a partial mount that cannot be adopted. {@linkcode abort}
-   * removes it.
+   * Returns whether a previous agent process has left the volume only partly mounted, so that this agent
+   * cannot take the mount over. {@linkcode abort} removes such a mount.
    */
   isBroken(): Promise<boolean> {
     return this.#turn.runExclusive(async () =>

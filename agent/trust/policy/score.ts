@@ -9,7 +9,10 @@ export interface ScoreTerm {
   weight: number;
   /** Normalized score from 0 (worst) to 1 (best); 0 if the measured value is unknown. */
   value: number;
-  /** The measured value before normalization, for example in milliseconds. Absent if unknown. */
+  /**
+   * The node's measured value for this term of the score, such as its latency in milliseconds, before it is
+   * normalized. Absent if unknown.
+   */
   measured?: number;
 }
 

@@ -9,7 +9,7 @@ import { resolveNames } from "../project.ts";
 import { projectPart } from "./project_part.ts";
 import { printDone } from "../../output/done.ts";
 
-/** Maximum number of workloads that are changed at the same time. */
+/** Maximum number of workloads that a command such as `stop` or `restart` acts on at the same time. */
 const MAX_PARALLEL = 16;
 
 /** Options of the lifecycle commands, such as `stop` and `restart`. `grace` is in milliseconds. */

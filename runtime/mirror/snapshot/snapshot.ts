@@ -13,7 +13,7 @@ import { SnapshotDisk } from "./snapshot_disk.ts";
 import { SnapshotMount } from "./snapshot_mount.ts";
 import { type Flushable, WriteBack } from "./write_back.ts";
 
-/** Interval at which a snapshot's health is checked, in milliseconds. */
+/** How often to check that a volume's snapshot is still intact, in milliseconds. */
 const WATCH_MS = 1_000;
 /**
  * Timeout of the read that checks whether a snapshot is intact. It is long because the read may have to wait

@@ -139,7 +139,7 @@ export class Gate implements SleepGate {
 
   refuse(): void {
     if (this.state.kind === "asleep") this.state.isAsked = false;
-    this.#decide("accept"); // nothing listens in the workload, so accepting the held packets makes the kernel refuse these connections
+    this.#decide("accept"); // Let the held packets through. Nothing listens in the workload, so the kernel refuses these connections.
   }
 
   receive(packet: QueuedPacket): void {

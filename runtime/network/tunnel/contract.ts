@@ -103,6 +103,6 @@ export interface TunnelDriver {
   /** Returns whether an existing network interface can be reused for the tunnel that `plan` describes. */
   canAdopt(link: Link, plan: TunnelPlan): Promise<boolean>;
   create(plan: TunnelPlan): Promise<void>;
-  /** Changes the settings and peers that differ from the plan. Returns whether anything was changed. */
+  /** Makes the tunnel interface's settings and peers match `plan`. Returns whether anything was changed. */
   configure(plan: TunnelPlan): Promise<boolean>;
 }

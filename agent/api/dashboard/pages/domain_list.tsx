@@ -7,7 +7,7 @@ import { Status } from "../components/status.tsx";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched } from "../components/use_fetched.ts";
 
-/** Interval at which the list is refreshed to show renewed certificates, in milliseconds. */
+/** How often the list of domains is refreshed to show renewed certificates, in milliseconds. */
 const REFRESH_MS = 30_000;
 
 /** Domains of workloads, and their certificates. */

@@ -1,4 +1,7 @@
-/** Findings about who can access the cluster because of `--insecure`. */
+/**
+ * Produces the warnings of `hypercore check` about who can access the cluster because nodes run with
+ * `--insecure`.
+ */
 
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
 import type { Finding } from "./finding.ts";

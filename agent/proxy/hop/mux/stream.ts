@@ -75,7 +75,7 @@ export class MuxStream implements Conn {
   /** Whether a write is pending. A half-close is deferred until the write is complete. */
   #isWriting = false;
   #isClosed = false;
-  /** Reason of the failure. Data that was received earlier can still be read. */
+  /** Why the stream has failed, if it has. Data that was received before the failure can still be read. */
   #failure?: Error;
   /** Current send window, bytes. */
   #sendWindow = INITIAL_WINDOW_BYTES;

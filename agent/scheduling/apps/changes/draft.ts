@@ -60,8 +60,8 @@ export class Drafter {
   }
 
   /**
-   * Computes a change. `next` gets the state of the application, and returns the services that it should
-   * have.
+   * Computes a change to the application `name`, without storing it. `next` gets the application's current
+   * state, and returns the services that it should have.
    */
   async draft(
     name: string,

@@ -1,4 +1,7 @@
-/** Rejects a deployment that would drop the routes which version 0.4.0 made from labels, and shows the ways forward. */
+/**
+ * Rejects a deployment that would drop the HTTP routes which version 0.4.0 generated from the services'
+ * labels, and tells the user how to proceed.
+ */
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { DOCKER_NAMES, reliesOnLabels } from "../../../../agent/spec/labels.ts";

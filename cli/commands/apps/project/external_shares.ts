@@ -17,7 +17,10 @@ import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
-/** Returns the volumes with these names that are shares in this machine's Docker. */
+/**
+ * Looks up the named volumes in this machine's Docker, and returns those that are network shares, with their
+ * driver options.
+ */
 export type DockerShares = (
   names: readonly string[],
   io: Io,

@@ -112,8 +112,8 @@ async function planProject(deployment: Deployment, joint: GroupMigration): Promi
  * use.
  */
 function migrationOf(move: MigrationPlan, deployment: Deployment): Migration & { move: MigrationPlan } {
-  // Override the pull policy "never". The agent would reject a service with that policy, because its image
-  // has not been imported from Docker yet.
+  // Find out whether a migrated service has the pull policy "never", which is then overridden below. The
+  // agent would reject such a service, because its image has not been imported from Docker yet.
   const neverPulls = move.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
   );
