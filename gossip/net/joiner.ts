@@ -34,7 +34,7 @@ export interface JoinerOptions {
   random: Random;
   resolver: Resolver;
   log: Log;
-  /** Returns the port for addresses without one. */
+  /** Returns the port to use for a join address that specifies no port. */
   defaultPort(): number;
   /** Reports whether an endpoint is this node's own. */
   isSelf(endpoint: Endpoint): boolean;

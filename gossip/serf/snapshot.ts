@@ -101,7 +101,7 @@ export class SnapshotLog {
         for (const member of event.members) {
           const address = formatHostPort(member);
           const known = this.#alive.get(member.name);
-          // A member update is recorded only if it changes the address of a known member.
+          // Write a "member-update" event to the snapshot only if it changes the address of a known member.
           if (event.kind === "member-update" && (known === undefined || known === address)) continue;
           this.#alive.set(member.name, address);
           lines += `alive: ${member.name} ${address}\n`;

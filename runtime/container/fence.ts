@@ -23,7 +23,7 @@ export const WAIT_SECONDS = 10;
 
 /** The time at which the lease on one of a container's volumes expires. */
 export interface Deadline {
-  /** Expiry time in milliseconds, on the clock of {@linkcode Fence.nowMs}. */
+  /** When the volume's lease expires, in milliseconds on the clock of {@linkcode Fence.nowMs}. */
   atMs: number;
   /**
    * Set for a mirrored volume, whose lease is also renewed by periodic heartbeat writes to the local copy

@@ -70,7 +70,10 @@ export class AttachSession implements ProcessSession {
     this.#exited.resolve(code);
   }
 
-  /** Ends the output at the log's current end, because the container's next process appends to the same log. */
+  /**
+   * Makes this attach session read no further than the log's current end. Anything after that is the output
+   * of the container's next process.
+   */
   limitOutput(): void {
     this.#limit = Math.min(this.#limit, this.#options.logFile.size());
   }

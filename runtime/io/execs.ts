@@ -47,7 +47,10 @@ export class Execs implements AsyncDisposable {
     this.#leftovers = new LeftoverExecs(options);
   }
 
-  /** Number of processes that count towards the limit. */
+  /**
+   * Number of open exec processes that count towards the node's maximum. Health checks and detached processes
+   * do not count.
+   */
   get count(): number {
     return this.#open.values().reduce(
       (count, { options }) => count + (options.healthCheck || options.isDetached ? 0 : 1),

@@ -135,7 +135,10 @@ const SECURITY_HEADERS = {
 export class Pages {
   readonly #pages = new Map<string, Promise<Page>>();
 
-  /** Caching is disabled by default when the agent runs from its sources, so that changes appear on reload. */
+  /**
+   * `isCached` says whether loaded files are kept in memory. It defaults to false when the agent runs from
+   * its sources, so that edits appear when the browser reloads.
+   */
   constructor(private readonly load = loadPage, private readonly isCached = !IS_SOURCE) {}
 
   /** Returns the file for one of {@linkcode PAGE_PATHS}. */

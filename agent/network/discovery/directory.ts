@@ -70,7 +70,10 @@ export class Directory {
     return this.#zones.get(zoneKey({ networks }));
   }
 
-  /** Returns the rules for the kernel. They are sorted, so that the same networks give the same rules. */
+  /**
+   * Returns the firewall rules that implement the private networks on this node. They are sorted, so that the
+   * same networks always give the same rules.
+   */
   rules(): PrivateNetworkRules {
     const networks = [...this.#networks.keys()].sort().map((name) => {
       const copies = this.#networks.get(name)!.flatMap(({ copies }) => copies);

@@ -52,8 +52,8 @@ export interface PurgeOptions extends RecordSources {
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
 
 /**
- * One call of `PurgeService.Purge`. The records that say what the application owns are deleted last, so that
- * the call can be repeated.
+ * Deletes a removed application's data, for one call of `PurgeService.Purge`. The records that say what the
+ * application owns are deleted last, so that an interrupted call can be repeated.
  */
 export class Purge {
   readonly #request: PurgeRequest;

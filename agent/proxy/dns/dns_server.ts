@@ -31,7 +31,7 @@ export const MAX_CONTAINER_QUERIES = 128;
 export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
 /** Idle timeout of a DNS connection, milliseconds. */
 const IDLE_MS = 10_000;
-/** Delay before retrying to open the port, in milliseconds. */
+/** Delay before the DNS server tries again to open its port, in milliseconds. */
 const RETRY_MS = 1_000;
 /**
  * How often a DNS server that is being replaced checks whether all pending queries are answered, in

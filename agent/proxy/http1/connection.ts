@@ -527,7 +527,7 @@ export class Http1Connection implements Connection, Watched {
     if (goesOn) this.source.start = next;
     this.#tally.status = status;
     this.#phase = goesOn ? "body" : "linger";
-    this.deadlineMs = Infinity; // Disable the deadline, because the time to render the error page must not count against the client.
+    this.deadlineMs = Infinity; // Suspend the connection's timeout while the error page is rendered, because that delay is not the client's fault.
     const response = await ownResponse(failure, this.#accept);
     if (this.#client.hop && failure.hop) response.headers.set("Hypercore-Hop", failure.hop);
     if (!goesOn) response.headers.set("Connection", "close");

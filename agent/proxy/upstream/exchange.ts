@@ -226,7 +226,7 @@ export class Exchange {
     this.touch();
     if (this.upstream.kind === "peer" && isSafe) {
       context.stale.awaiting.add(this);
-      this.routesChanged(); // Check the route again, because it may have changed while the connection was being opened.
+      this.routesChanged(); // Check at once whether the request's route is stale, because the routes may have changed while the connection was being opened.
     }
   }
 

@@ -208,7 +208,8 @@ export async function* clusterLogs(
   let failingSinceMs = Infinity;
   while (location !== undefined) {
     const { id, nodeId = self, isGone }: LogLocation = location;
-    // If the position is from another node, the workload has moved, so the new instance's log is read from its start.
+    // If the last read position belongs to another node's log, the workload has moved. Read the new
+    // instance's log from its start.
     if (lastNode !== undefined && lastNode !== nodeId) [after, tail] = ["", undefined];
     const wanted = { ...request, id, tail, after };
     const chunks = nodeId === self

@@ -31,7 +31,7 @@ export class History {
    * slow.
    */
   readonly #nodes = new Map<string, AbortController>();
-  /** Failures that have not been reported to the client yet. */
+  /** Notices about logs that could not be read from their nodes. They have yet to be sent to the client. */
   readonly #missing: Missing[] = [];
   readonly #failed = new Set<ListedLog>();
 

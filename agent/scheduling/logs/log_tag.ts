@@ -39,8 +39,8 @@ export function logTag(logs: Iterable<ContainerLog>, options: LogTagOptions): Re
     else if (log.removedMs !== undefined && !options.isStopped(log.id)) keys.add(log.id);
     if (keys.size > MAX_LOG_KEYS) return { [TAG.logs]: ANY };
   }
-  // The tag lists a hash for each application or workload whose logs this node has. The prefix "=" keeps the
-  // tag from being empty if there are none.
+  // Return the node tag that lists a hash for each application or workload whose logs this node has. The
+  // prefix "=" keeps the tag from being empty if there are none.
   return { [TAG.logs]: `=${Array.from(keys, hashOf).sort().join("")}` };
 }
 

@@ -71,8 +71,8 @@ export interface MirroredGroup {
   /** Ids of the nodes that have, or are getting, a mirror of the group's volumes. */
   nodeIds: readonly string[];
   /**
-   * Lock that lets only one volume of a group at a time choose a node for a new mirror, so that the group's
-   * other volumes can choose the same node.
+   * A lock for choosing the node of a new mirror. The group's volumes choose one at a time, so that the later
+   * ones can pick the same node as the first.
    */
   readonly choice: Semaphore;
   readonly answers: Map<string, Answer>;

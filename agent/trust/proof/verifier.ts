@@ -24,7 +24,7 @@ export interface ProofSummary {
   readonly first: ProofBody;
   readonly last: ProofBody;
   readonly lastHash: string;
-  /** Number of proofs in the log. */
+  /** Number of proofs (signed reports of resource use) that the log contains. */
   readonly count: number;
   /** Number of earlier proofs that were dropped from the proof log and replaced by a checkpoint. */
   readonly dropped: number;

@@ -55,8 +55,8 @@ export interface OutageEffect extends Next {
 
 interface Next {
   /**
-   * `serves`: other replicas keep serving. `switches`: another node starts the workload. `waits`: the
-   * workload waits for its node or an operator.
+   * What happens to a workload whose node is unreachable. `serves`: other replicas keep serving. `switches`:
+   * another node starts the workload. `waits`: the workload waits for its node or an operator.
    */
   outcome: "serves" | "switches" | "waits";
   /**

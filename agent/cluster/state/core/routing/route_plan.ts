@@ -130,7 +130,7 @@ export class RoutePlan {
   readonly #unattended?: (id: string) => Instance | undefined;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #onInvalid?: (id: string, error: unknown) => void;
-  /** Ids of the workloads that have already been reported to `onInvalid`. */
+  /** Ids of the workloads whose invalid routing settings have already been reported to `onInvalid`. */
   readonly #invalid = new Set<string>();
   readonly #plans = new Map<string, Plan>();
   /**
@@ -358,8 +358,8 @@ export class RoutePlan {
       isHealthy: false,
       isAwaited: this.#isAwaited(id),
     });
-    // Keep the published ports pointing at the instance, because a node's kernel still forwards packets while
-    // its agent is down.
+    // Keep forwarding the workload's published ports to this instance, although its node's agent is down.
+    // That node's kernel still forwards packets without the agent.
     const published = this.#ports(best, isPastStart(best.state) ? [best] : []);
     return whole({ outages, routes: [], published, replica });
   }
