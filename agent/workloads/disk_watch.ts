@@ -91,7 +91,10 @@ interface Measured {
    * still queued.
    */
   pending?: { beganMs: number; canceled: AbortController };
-  /** End time and duration of the last measurement, in milliseconds. Absent before the first. */
+  /**
+   * End time and duration of the last measurement of the workload's disk usage, in milliseconds. Absent
+   * before the first measurement.
+   */
   last?: { atMs: number; tookMs: number; hasFailed: boolean };
   usage?: DiskUsage;
 }

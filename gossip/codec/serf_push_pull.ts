@@ -23,8 +23,9 @@ export interface KnownSlots {
    */
   skip(reader: MsgpackReader): boolean;
   /**
-   * Called while decoding a peer's user events, which are grouped by Lamport time, after a group that this
-   * node did not have. Moves the cursor over this node's own groups past the time `ltime`.
+   * Called after a group of a peer's user events that this node did not have was decoded. Events are grouped
+   * by Lamport time, and both nodes' groups are read in parallel. This advances the position in this node's
+   * own groups past the time `ltime`.
    */
   passed(ltime: number): void;
 }

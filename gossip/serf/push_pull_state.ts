@@ -48,7 +48,7 @@ export class PushPullState {
     this.#ignoringOld--;
   }
 
-  /** Returns this node's encoded state. */
+  /** Encodes Serf's part of this node's state, to be sent in an exchange of full states (push/pull). */
   local(): Uint8Array {
     const { members, userEvents, queryLog } = this.#options;
     const statusLTimes: [string, number][] = [];

@@ -158,7 +158,7 @@ interface Namespaces {
  * The working directory, namespaces and other process settings with which a {@linkcode ConfinedProgram} runs.
  */
 interface Place {
-  /** Working directory. */
+  /** Working directory of the program. */
   directory: string;
   namespaces?: Namespaces;
   /** Directory of the cgroup that is charged for the program's memory. Defaults to the agent's cgroup. */

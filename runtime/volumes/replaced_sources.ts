@@ -145,7 +145,7 @@ function realMountPoint(mountPoint: string, { root, task }: Task): string {
     using point = opened.openInRoot(mountPoint);
     return Deno.readLinkSync(point.path);
   } catch {
-    return mountPoint; // the task no longer has this mount
+    return mountPoint; // the container's task no longer has this mount, so return the path unresolved
   }
 }
 

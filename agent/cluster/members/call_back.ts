@@ -85,8 +85,9 @@ export class CallBackPorts implements Disposable {
   readonly #ports = new Map<KnownPurpose, number>();
 
   /**
-   * `transcript` is the transcript hash of the TLS connection that carries the join request. Throws
-   * {@linkcode JoinNetworkError} if the gossip port cannot be opened.
+   * Opens the joining node's gossip port, so that a member can test whether it is reachable. `transcript` is
+   * the transcript hash of the TLS connection that carries the join request. Throws {@linkcode
+   * JoinNetworkError} if the port cannot be opened.
    */
   constructor(addresses: JoinerAddresses, transcript: Uint8Array) {
     const { bind, announced } = this.#addresses = addresses;

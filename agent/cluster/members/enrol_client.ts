@@ -73,7 +73,10 @@ export interface Enrolment {
 export class EnrolError extends Error {
   override readonly name = "EnrolError";
 
-  /** `by` is the id of the member that refused; absent if that member was not authenticated. */
+  /**
+   * `by` is the id of the member that refused to enrol this node. It is absent if that member was not
+   * authenticated.
+   */
   constructor(readonly refusal: EnrolRefusal, readonly by?: string) {
     super(ENROL_REFUSALS[refusal]);
   }

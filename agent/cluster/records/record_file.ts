@@ -29,8 +29,8 @@ export class RecordFile implements RecordDisk {
   #isTorn = false;
 
   /**
-   * `makeSpace` frees some space if the disk is full, because a node must be able to store removals and
-   * revocations even then.
+   * Creates a handle for the file that stores the cluster's records. `makeSpace` frees some space if the disk
+   * is full, because a node must be able to store removals and revocations even then.
    */
   constructor(path: string, makeSpace?: () => Promise<void> | undefined) {
     this.#makeSpace = makeSpace;

@@ -97,7 +97,7 @@ export class NodeTunnel implements Feature {
   #isUpdateDue = false;
   #isAnnounced = false;
   #havePathsChanged = false;
-  /** Start of the last update, on the monotonic clock. */
+  /** When the last update of the tunnel's configuration started, on the monotonic clock. */
   #updatedMs = 0;
   /** Earliest time at which this node may publish its tunnel endpoint, on the monotonic clock. */
   #announceMs = Infinity;

@@ -86,7 +86,10 @@ export class Zone {
     }
   }
 
-  /** Returns the names of a real or virtual address; undefined if no member has it. */
+  /**
+   * Returns the DNS names of a real or virtual IP address. Returns undefined if no workload in the private
+   * networks has that address.
+   */
   names(address: string): string[] | undefined {
     const slot = this.book.slotAt(address);
     if (slot !== undefined) {

@@ -109,8 +109,8 @@ export class Link<Calls> {
   }
 
   /**
-   * Closes the link and the transport, and rejects the pending calls. Later calls have no effect, so the
-   * first reason is kept.
+   * Closes this RPC link and its transport, and rejects the pending RPC calls. Calling `close` again has no
+   * effect, so the first reason is kept.
    */
   close(reason: string): void {
     if (this.isClosed) return;

@@ -413,7 +413,10 @@ export class Exchange {
     throw error;
   }
 
-  /** Switches to the next fallback or replica. Returns false if all upstreams were tried. */
+  /**
+   * Switches the request to the next upstream: a fallback of the current route, or else another replica.
+   * Returns false if all upstreams were tried.
+   */
   #takeNext(failover: Failover): boolean {
     const { fallbacks, replica } = this.route;
     const fallback = fallbacks?.[failover.fallback++];

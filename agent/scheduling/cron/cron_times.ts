@@ -13,7 +13,10 @@ const MAX_LENGTH = 256;
 /** Due times of a cron expression in a time zone. */
 export class CronTimes {
   readonly #cron: Cron;
-  /** Cached result of {@linkcode next}, which takes about a millisecond to calculate. */
+  /**
+   * The cached next due time of the cron expression, because {@linkcode next} takes about a millisecond to
+   * calculate it.
+   */
   #known: { afterMs: number; nextMs: number | undefined } | undefined;
 
   /** Throws `invalid` if the cron expression or the time zone is malformed. */

@@ -35,7 +35,10 @@ interface Description {
   /** TCP ports that are not published: from `expose`, from the image, and the targets of Hypercore's proxy. */
   exposedPorts: readonly number[];
   hostname: string;
-  /** Id of the listed container whose network this container joins. Traefik uses that container's address. */
+  /**
+   * Id of the container whose network namespace this container shares, as listed by the emulated Docker API.
+   * Traefik uses that container's address.
+   */
   joinedId?: string;
 }
 

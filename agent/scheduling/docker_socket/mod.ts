@@ -51,7 +51,7 @@ export function openDockerSocket(options: DockerSocketOptions): Feature {
   };
 }
 
-/** Returns what the API needs in order to answer the local workload with this id. */
+/** Returns the options of the emulated Docker API for one client, the local workload with this id. */
 function clientOptions(
   id: string,
   options: DockerSocketOptions & { containers: Containers },

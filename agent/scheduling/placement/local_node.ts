@@ -439,8 +439,8 @@ export class LocalNode {
       url: manager.url(workload),
       node: nodeName,
       expiresAtMs: workload.record.request.expiresAtMs,
-      // `spawnWarnings` warns about data that a move would leave behind. Skip it for a job, which never
-      // moves, and for a workload with a time to live.
+      // `spawnWarnings` warns about data that a move would leave behind. Omit those warnings for a job, which
+      // never moves, and for a workload with a time to live.
       warnings: [
         ...workload.spec.job || workload.record.request.ttlSeconds > 0 ? [] : spawnWarnings(workload),
         ...manager.copyWarnings(workload),

@@ -118,7 +118,10 @@ export class Restic {
   readonly #containerdNamespace: string | undefined;
   #features: ResticFeatures | undefined;
 
-  /** `cacheDir` is the directory of restic's cache, which can be deleted at any time. */
+  /**
+   * Creates a runner for restic commands. `cacheDir` is the directory of restic's cache, which can be deleted
+   * at any time.
+   */
   constructor(
     cacheDir: string,
     { run = runCommand, containerdNamespace }: ResticNode & { run?: RunCommand } = {},

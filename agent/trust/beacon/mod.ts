@@ -172,7 +172,10 @@ class BeaconMetrics {
     }
   }
 
-  /** Updates the metrics after an event. */
+  /**
+   * Updates the Prometheus metrics for an attestation, a rejected node state, or a change of the connection
+   * to the beacon registry.
+   */
   observe(observation: BeaconObservation): void {
     switch (observation.kind) {
       case "answered": {

@@ -223,7 +223,7 @@ export class CheckShell implements AsyncDisposable {
         this.#output = this.#output.slice(-MAX_CHECK_OUTPUT);
       }
     } catch {
-      // A failed session is handled as if the shell had exited.
+      // If reading the output of the health check's shell fails, continue as if the shell had exited.
     }
     this.#hasEnded = true;
     this.#pending?.reject(killed());

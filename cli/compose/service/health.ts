@@ -45,7 +45,8 @@ function testOf(value: Value): HealthCheck["test"] {
   if (value.kind === "scalar") return ["CMD-SHELL", textOf(value)];
   const test = itemsOf(value).map(textOf);
   if (test.length === 0 || test[0] === "NONE") return test;
-  // As in Docker, words after the shell command become its positional parameters.
+  // If `CMD-SHELL` is followed by more than one item, pass the extra items to the shell as positional
+  // parameters (`$0`, `$1`, …), as Docker does.
   if (test[0] === "CMD-SHELL" && test.length > 2) return ["CMD", "/bin/sh", "-c", ...test.slice(1)];
   if (["CMD", "CMD-SHELL"].includes(test[0]) && test.length > 1) return test;
   throw invalid(value, "the list must be NONE, or CMD or CMD-SHELL followed by a command");

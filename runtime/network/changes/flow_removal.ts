@@ -38,7 +38,7 @@ export class FlowRemoval {
    */
   async #list(family: string): Promise<Set<string> | undefined> {
     const request = { program: "conntrack", args: ["-L", "-f", family], timeoutMs: TIMEOUT_MS };
-    const result = await this.#run(request).catch(() => undefined); // a failure is ignored here, because the deletion that follows reports the same error
+    const result = await this.#run(request).catch(() => undefined); // If listing the connections fails, ignore that. The `conntrack` call that deletes connections afterwards reports the same error.
     // conntrack ends with this summary, so a listing without it is incomplete.
     const count = /(\d+) flow entries have been shown/.exec(result?.stderr ?? "")?.[1];
     const flows = Array.from(result?.stdout.matchAll(/ src=(\S+) .*? src=(\S+) .*\n/g) ?? []);

@@ -192,8 +192,9 @@ export class SwitchGates implements Disposable {
   }
 
   /**
-   * Returns a port probe that also waits briefly for the health check, because a database may listen before
-   * it accepts queries.
+   * Returns a function that probes a starting workload's ports. If the workload has a health check to pass,
+   * the function keeps reporting the ports as closed for a short time after they open, because a database may
+   * listen before it accepts queries.
    */
   #probeOf(key: string): GateOptions["probe"] {
     let listensSinceMs: number | undefined;

@@ -15,7 +15,7 @@ import {
 interface Differing {
   /** Digest of the member's records, as last announced. */
   digest: bigint;
-  /** Whether a transfer is scheduled for `dueMs`. */
+  /** Whether fetching this member's records is scheduled, for the time `dueMs`. */
   isPending: boolean;
   /**
    * Digest of the member's records at the last successful transfer. If the member announces the same digest again, it has no new

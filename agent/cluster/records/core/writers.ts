@@ -92,9 +92,10 @@ export class Writers {
   /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
     if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
-    // The key of a stored spawn request names the workload's node. The record stays in force if that node is
-    // its writer, or is revoked. A node has no legitimate reason to write any other spawn request, so those
-    // are quarantined.
+    // This record is a stored spawn request, and its key names the workload's node. If the record's signer is
+    // revoked, the record stays in force only if the signer is that node, or if that node is revoked too.
+    // Otherwise the record is quarantined, because a node has no legitimate reason to write another node's
+    // spawn requests.
     const [, nodeId] = key.split("/");
     return nodeId === writer || this.isRevoked(nodeId) ? "kept" : "suspended";
   }

@@ -21,7 +21,7 @@ export class AccountKey {
   /** Public key as JSON Web Key, with the members in the order that RFC 7638 prescribes for the thumbprint. */
   readonly #jwk: { crv: string; kty: string; x: string; y: string };
 
-  /** `der` is the private key in PKCS#8. */
+  /** Creates the key of an ACME account from `der`, the private key in PKCS#8. */
   constructor(der: Uint8Array) {
     this.#key = createPrivateKey({ key: Buffer.from(der), format: "der", type: "pkcs8" });
     const { x, y } = createPublicKey(this.#key).export({ format: "jwk" });

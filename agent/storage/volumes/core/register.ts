@@ -186,7 +186,10 @@ export interface Mirroring {
    * Whether the primary's file system has had an error, so that the next mount prefers the data of a mirror.
    */
   hasError?: boolean;
-  /** Number of file system errors since a routine comparison last found the copies equal. */
+  /**
+   * Number of errors in the volume's file system since a routine comparison last found the volume's copies
+   * equal.
+   */
   errorCount?: number;
   /**
    * True from the moment that mirroring is turned on for the volume until the first mirror is in sync. It

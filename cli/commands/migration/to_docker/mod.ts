@@ -58,7 +58,7 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
   signal: AbortSignal;
 }
 
-/** A project whose data is being copied. */
+/** A project whose volumes are being copied during a migration back to Docker. */
 interface CopyingProject extends Plan, Run {
   application: string;
   copies: PlainCopy[];

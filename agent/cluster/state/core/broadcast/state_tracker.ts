@@ -451,7 +451,9 @@ export class FetchPlan {
     this.#wait(nodeId, { dueMs, failures: 0, again: false });
   }
 
-  /** Cancels a node's pending or running fetch, because the state has arrived or the node is gone. */
+  /**
+   * Cancels a pending or running fetch of a node's state, because the state has arrived or the node is gone.
+   */
   drop(nodeId: string): void {
     if (!this.#underWay.delete(nodeId)) this.satisfied(nodeId);
   }
