@@ -152,7 +152,7 @@ export class AliveCache {
     return aliveRecord;
   }
 
-  /** Creates the record of a decoded message. `message` may share memory with `encoded`. */
+  /** Creates the cache record for a decoded alive message. `message` may share memory with `encoded`. */
   #make(message: Alive, encoded: Uint8Array): AliveRecord {
     const { node, addr, port, meta, vsn, incarnation } = message;
     this.#common.meta = meta;

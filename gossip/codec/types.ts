@@ -41,7 +41,10 @@ export interface IndirectPing extends Ping {
    * Gossip port of the node to ping. If 0, the node that is asked to ping uses its own gossip port number.
    */
   port: number;
-  /** Whether to send a nack if the target does not respond. */
+  /**
+   * Whether the node that is asked to ping must send a negative acknowledgement (nack) if the pinged node
+   * does not respond.
+   */
   nack: boolean;
 }
 

@@ -142,7 +142,7 @@ export class Awareness {
     return this.#score;
   }
 
-  /** Adds `delta` to the score, and clamps the result to the valid range. */
+  /** Adds `delta` to this node's local health score, and clamps the result to the valid range. */
   apply(delta: number): void {
     this.#score = Math.min(Math.max(this.#score + delta, 0), this.#max);
   }

@@ -173,7 +173,8 @@ async function replace(path: string, text: string): Promise<void> {
     await writeAtomically(path, text, { isVolatile: true });
   } catch (error) {
     if (!isDiskFull(error) || !existsSync(path)) throw error;
-    // Overwrite the file in place with a single write, padded so that none of the old text remains.
+    // The disk is too full to write a new file. Overwrite the existing file in place with a single write,
+    // padded so that none of the old text remains.
     await overwriteFile(path, text.padEnd((await Deno.stat(path)).size, "\n"));
   }
 }

@@ -23,7 +23,10 @@ export class EventLoopLag implements Disposable {
     if (this.#lagsMs.push(lagMs) > MAX_LAG_SAMPLES) this.#lagsMs.shift();
   }
 
-  /** Returns the quantiles (0 to 1) of the delays since the previous call, in milliseconds; 0 without samples. */
+  /**
+   * Returns the given quantiles (0 to 1) of the event loop's lag since the previous call, in milliseconds.
+   * They are 0 if there are no samples.
+   */
   take(quantiles: readonly number[]): number[] {
     const sorted = this.#lagsMs.splice(0).sort((a, b) => a - b);
     return quantiles.map((share) => sorted[Math.ceil(share * sorted.length) - 1] ?? 0);

@@ -454,7 +454,7 @@ export interface PassOptions {
 
 /** Progress of a resync. */
 export interface ResyncProgress {
-  /** Number of bytes that were sent or found to be equal. */
+  /** Number of bytes that the resync has sent to the mirror, or has found to be equal on both copies. */
   doneBytes: number;
   totalBytes: number;
   /** Estimated number of bytes that remain to be sent. */

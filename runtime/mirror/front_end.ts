@@ -270,7 +270,7 @@ export class FrontEnd {
     );
   }
 
-  /** Returns the size of the device. */
+  /** Returns the size of the volume's block device, in bytes. */
   sizeBytes(signal: AbortSignal): Promise<number> {
     return this.session(async (monitor) => (await describeNode(monitor, NODE)).image["virtual-size"], signal);
   }

@@ -40,7 +40,7 @@ const CHECKSUM_BYTES = 32;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 /** Number of read requests that one call sends to the disk at a time. */
 const QUEUE_DEPTH = 4;
-/** Maximum number of blocks in one read request. */
+/** Maximum number of blocks that are read from a disk image at once. */
 const READ_BLOCKS = 16;
 /** Time after which a search for data blocks yields to the event loop, in milliseconds. */
 const SLICE_MS = 2;

@@ -102,8 +102,8 @@ export function modulesDir(path: string, release: string): string | undefined {
 function payloadOf(file: Buffer): Uint8Array {
   if (file.length < 0x250 || file.toString("latin1", 0x202, 0x206) !== "HdrS") return file;
   const start = (1 + file[0x1f1]) * 512 + file.readUInt32LE(0x248);
-  // The payload ends with the uncompressed size. Only gzip treats that as part of its format, so cut it off
-  // for the other formats.
+  // The compressed kernel is followed by 4 bytes with its uncompressed size. Only gzip treats these bytes as
+  // part of its format, so cut them off for the other formats.
   const trailer = file[start] === 0x1f ? 0 : 4;
   return file.subarray(start, start + file.readUInt32LE(0x24c) - trailer);
 }

@@ -155,8 +155,8 @@ export class Offsite {
   }
 
   /**
-   * Finds the backup of a volume. Returns the backup's time, and the means to restore its data. Throws
-   * `not-found`, and the errors of the target.
+   * Finds an offsite backup of a volume. Returns the backup's time, and the means to restore its data. Throws
+   * `not-found` if there is none, and passes on errors in accessing the offsite repository.
    */
   async openBackup(
     volume: BackedUpVolume,
@@ -380,8 +380,8 @@ function findVolume(
 }
 
 /**
- * Returns the schedule and retention settings of a request. Omitted values are taken from `before`. Throws
- * `invalid`.
+ * Returns the interval and retention settings for offsite backups that a request asks for. Omitted values are
+ * taken from `before`. Throws `invalid`.
  */
 function scheduleOf(
   request: SetOffsiteRequest,

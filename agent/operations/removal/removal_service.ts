@@ -53,8 +53,8 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
         try {
           yield* network.client(RemovalService, id).removeNode(request, forwarded(call));
         } catch (error) {
-          // Ignore the error if this node has meanwhile begun to revoke the membership of the node that is
-          // being removed. That closes the connection to it, so the call is expected to fail.
+          // Ignore the error if this node has begun to revoke the removed node's membership during the call.
+          // The revocation closes the connection to that node, so the call is expected to fail.
           if (successor.latest === before || successor.latest?.nodeId !== id) throw error;
         }
         if (successor.latest?.nodeId !== id) {

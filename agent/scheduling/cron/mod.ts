@@ -100,7 +100,8 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
         newId,
       }),
       access: {
-        // Denied to tokens with a scope, because the scope is not checked when a scheduled run starts.
+        // Tokens with a limited scope may not create schedules, because the scope is not checked when a
+        // scheduled run starts.
         create: {
           ...changes("operate", "cron", "timeZone"),
           isOverridable: true,

@@ -47,7 +47,7 @@ export interface SchedulerOptions {
   electors: Pick<Electors, "rank" | "obstacle" | "objection">;
   recordSync: Pick<RecordSync, "isBehind">;
   core: Pick<ClusterCore, "list" | "unreachable">;
-  /** Starts a run on one of the nodes. */
+  /** Starts the workload of a scheduled run on one of the nodes. */
   spawn(request: VmSpawnRequest, options: OnBehalf & { signal: AbortSignal }): Promise<unknown>;
   /** Removes the workload of a scheduled run that has finished. */
   stop(id: string): Promise<unknown>;

@@ -27,8 +27,8 @@ export async function* bridge(
   requests: AsyncIterable<SessionRequest>,
   signal: AbortSignal,
 ): AsyncGenerator<{ stream: "stdout" | "stderr"; data: Uint8Array }, number | undefined> {
-  // Use an AbortController instead of a promise, because each race against a promise would retain a chunk of
-  // output until the session ends.
+  // Signal the end of the session with an AbortController instead of a promise. Each `Promise.race` against
+  // such a promise would keep a chunk of output in memory until the session ends.
   const over = new AbortController();
   const end = (reason: unknown) => over.abort(reason);
   const leave = () => {

@@ -29,7 +29,10 @@ const FORGET_MS = 15_000;
 export interface EligibilityAnswer {
   /** Why the node could not run all the workloads. Absent if it could. */
   refusal?: string;
-  /** The resources that the group's workloads reserve together. `capacity` is what the node has free. */
+  /**
+   * The resources that the workloads which share the volumes reserve together. The next field, `capacity`, is
+   * what the asked node has free.
+   */
   needs: Capacity;
   capacity: Capacity;
 }

@@ -78,7 +78,8 @@ export class ProofLogs {
     const found: { id: string; path: string; size: number; changedMs: number }[] = [];
     try {
       for await (const { name, isFile } of Deno.readDir(this.dir)) {
-        // A crash during a compaction can leave a temporary file behind.
+        // Also list a proof log's temporary file, which a crash during a compaction can leave behind, and
+        // logs that were marked as damaged.
         const base = [DRAFT_SUFFIX, DAMAGED_SUFFIX].find((end) => name.endsWith(`${SUFFIX}${end}`)) ?? "";
         const id = name.slice(0, name.length - base.length - SUFFIX.length);
         if (!isFile || name !== `${id}${SUFFIX}${base}` || !isId(id)) continue;

@@ -128,7 +128,7 @@ export class NodeSession implements AsyncDisposable {
     );
   }
 
-  /** Removes the upload. */
+  /** Removes the directory on the node into which the release file was uploaded. */
   async [Symbol.asyncDispose](): Promise<void> {
     const directory = this.#upload?.folder;
     this.#upload = undefined;

@@ -337,7 +337,7 @@ const IGNORED_CPU_LIMITS: Readonly<Record<string, string>> = {
   cpuset: "it has no effect; use cpus to limit CPU time",
 };
 
-/** Ignored keys, each with a note for the user. Services work without them. */
+/** The Compose service keys that are ignored, each with a note for the user. Services work without them. */
 const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   annotations: "they have no effect",
   attach: "it has no effect; `hypercore logs -f` follows the output",

@@ -111,8 +111,8 @@ export class SleepGates {
   }
 
   /**
-   * Restores the rules that another program has removed, and returns whether any were missing. Throws
-   * `failed`.
+   * Restores the firewall rules for sleeping containers if another program has removed them. Returns whether
+   * any were missing. Throws `failed`.
    */
   async restore(): Promise<boolean> {
     await this.#tryUpdate();

@@ -196,8 +196,8 @@ export class ChangeApplier {
   ): Promise<void> {
     const { store, garbage } = this.#options;
     const value = store.revision(name, key)!;
-    // Do not store the new Compose files in the revision during a rollout, because the rollout's controller
-    // also writes that revision.
+    // Skip storing the Compose files if the revision already has them. Also skip it during a rollout, because
+    // the rollout's controller writes the same revision record.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
     const { added } = store.growthOf(name, { key, value }, [project]);
     using _capacity = await garbage.reserve(name, { added, contents: [] }, options);

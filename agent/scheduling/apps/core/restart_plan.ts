@@ -137,9 +137,10 @@ export class RestartWatch {
     }
     if (this.#serving?.generation !== generation) this.#serving = { generation, sinceMs: nowMs };
     const isChecked = health !== "" && isHealthy(workload);
-    // Choose how long the restarted replica must be up before it counts as ready. `takeoverMs` applies if it
-    // must handle the requests while the next replica restarts. That includes a short wait even after a
-    // passed health check, so that other nodes can route to it again.
+    // Choose how long the restarted replica must be up before it counts as ready. `takeoverMs` applies if the
+    // replica must handle the requests while the next one restarts, and `aloneMs` applies otherwise.
+    // `takeoverMs` includes a short wait even after a passed health check, so that other nodes can route to
+    // the replica again.
     const [aloneMs, takeoverMs] = isChecked ? [0, FIRST_UPTIME_MS] : [FIRST_UPTIME_MS, MIN_UPTIME_MS];
     return nowMs - this.#serving.sinceMs >= (this.#options.takesOver ? takeoverMs : aloneMs) ? {} : undefined;
   }

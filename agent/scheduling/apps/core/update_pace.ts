@@ -11,7 +11,7 @@ import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 
 /** How a rolling update replaces the replicas of a service. */
 export interface Pace {
-  /** Number of lanes (an old replica and its successor) that are replaced at the same time. */
+  /** Number of old replicas that are replaced by their successors at the same time. */
   parallelism: number;
   /** Pause after replacing one replica before starting to replace the next, in milliseconds. */
   delayMs: number;
