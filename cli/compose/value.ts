@@ -101,7 +101,10 @@ export function booleanOf(value: Value): boolean {
   throw invalid(value, `"${printable(text)}" is neither true nor false`);
 }
 
-/** Parses a value's text. Adds the value's position to errors of the parser. */
+/**
+ * Parses the text of a value in a Compose file with `parse`. If that throws, adds the value's position in the
+ * file to the error.
+ */
 export function parsedBy<T>(value: Value, parse: (text: string) => T): T {
   const text = textOf(value);
   try {

@@ -48,7 +48,7 @@ export class RamFiles {
     try {
       this.#calls.mountMemory(dir);
       const root = firstHostId ?? 0;
-      // Denies access to all other users of the host.
+      // Give the directory to the container's root, so that no other user of the host can read its files.
       await Deno.chown(dir, root, root);
       await Deno.chmod(dir, 0o700);
       const mounts: SpecMount[] = [];

@@ -73,7 +73,10 @@ export class Forwarding {
     };
   }
 
-  /** Inserts missing rules; returns whether any was missing. Throws `failed`. */
+  /**
+   * Inserts those of the agent's iptables forwarding rules that are missing. Returns whether any was missing.
+   * Throws `failed`.
+   */
   async ensure(signal?: AbortSignal): Promise<boolean> {
     const { missing } = await this.#find(signal);
     await this.#commit(missing.map((rule) => `-I ${rule}`), signal);

@@ -83,7 +83,10 @@ export class NetnsDriver {
     return this.exists(id) && Deno.statSync(this.path(id)).dev !== Deno.statSync(NETNS_DIR).dev;
   }
 
-  /** Makes a network namespace available at the path of a container, which must not exist yet. */
+  /**
+   * Bind-mounts the network namespace `source` at the namespace file of the container `id`. That file must
+   * not exist yet.
+   */
   #mount(source: string, id: string): void {
     Deno.writeTextFileSync(this.path(id), "", { createNew: true, mode: 0o444 });
     this.options.mounts.bind(source, this.path(id));

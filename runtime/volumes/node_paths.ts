@@ -167,8 +167,8 @@ export function honorsSetuid({ source: path, isReadOnly }: Source, allowed: read
 }
 
 /**
- * Returns whether a mount must be ID-mapped, because the container creates files through it that must not be
- * owned by the host ids of its user namespace.
+ * Returns whether a bind mount must be ID-mapped. That is needed if the container can create files in it.
+ * Without the mapping, those files would be owned by the host ids of the container's user namespace.
  */
 export function needsOwners({ source, isReadOnly }: Source): boolean {
   // Paths in /run and /dev/shm are not ID-mapped, because they are on a tmpfs, which supports that only since

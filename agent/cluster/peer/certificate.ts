@@ -30,7 +30,10 @@ export const RENEW_WITHIN_MS = 10 * YEAR_MS;
 export const EARLIEST_NOW_MS = Date.UTC(2026, 0, 1);
 /** Start of every certificate's validity, in milliseconds since the Unix epoch. */
 export const NOT_BEFORE_MS = Date.UTC(2000, 0, 1);
-/** DNS name in every certificate; no public CA issues certificates for it. */
+/**
+ * DNS name in the certificate that each node uses for connections between nodes. No public CA issues
+ * certificates for this name.
+ */
 export const SERVER_NAME = "node.hypercore.internal";
 /** Maximum size of {@linkcode CERTIFICATE_FILE}, in bytes. */
 const MAX_FILE_BYTES = 64 * 1024;

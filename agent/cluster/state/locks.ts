@@ -145,7 +145,7 @@ export class Locks {
           signal: timeout.signal,
         });
       } catch {
-        // The lock manager may have just failed, so try the next one.
+        // The node that manages this lock may have just failed, so try the next node.
       }
     }
     return { granted: true, holder: "", nodeId: "" };

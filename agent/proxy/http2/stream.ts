@@ -453,7 +453,7 @@ export class RequestBody {
   /** Whether nothing is left to read: the body is complete, or the client has reset the stream or disconnected. */
   ended = false;
   readonly #reader: ReadableStreamDefaultReader<Uint8Array>;
-  /** Reads that were started ahead of {@linkcode read}. */
+  /** Chunks of the request body that were read ahead, and that {@linkcode read} has not returned yet. */
   readonly #ahead: Promise<Uint8Array | undefined>[] = [];
 
   constructor(stream: ReadableStream<Uint8Array>) {

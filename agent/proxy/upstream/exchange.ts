@@ -535,7 +535,7 @@ export class Exchange {
     const { deadlineMs } = owner;
     this.#endTimer = setTimeout(() => {
       // If the connection's idle deadline has been extended, data has flowed in the meantime. Wait for
-      // another grace period.
+      // another grace period before forwarding the client's half-close.
       if (owner.deadlineMs !== deadlineMs) return this.#passEndAfter(graceMs);
       this.#isEndDue = true;
       this.sending.then(this.#closeWrite);

@@ -92,7 +92,10 @@ export interface PeerReport {
 export interface ReputationScore {
   /** The node's overall reputation, from 0 to 1. */
   score: number;
-  /** Score based only on this node's own observations. Absent if there are none. */
+  /**
+   * The node's reputation score based only on what the local node has observed itself. Absent if it has
+   * observed nothing.
+   */
   own?: number;
   ownWeight: number;
   /** Number of other nodes whose ratings of the node went into `score`. */

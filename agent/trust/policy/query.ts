@@ -204,7 +204,10 @@ function isUint32(value: number): boolean {
   return Number.isInteger(value) && value >= 0 && value <= 0xffff_ffff;
 }
 
-/** Encodes the response to a query. Truncates the longest findings until the response fits one packet. */
+/**
+ * Encodes the response to a gossip query about a policy. Truncates the longest texts in `context` until the
+ * response fits into one packet.
+ */
 function message(query: PolicyQuery, context: Record<string, string>): ClusterMessage {
   const { policyType } = query;
   const workloadId = query.workloadId.slice(0, MAX_REASON_LENGTH);

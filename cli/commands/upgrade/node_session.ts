@@ -116,8 +116,8 @@ export class NodeSession implements AsyncDisposable {
   }
 
   /**
-   * Reinstalls the saved previous version, unless it is still installed or can no longer read the node's
-   * data. Throws only if the outcome is unknown.
+   * Rolls back a node's upgrade by reinstalling the saved previous version of Hypercore. Skips that if the
+   * version is still installed, or can no longer read the node's data. Throws only if the outcome is unknown.
    */
   restore(): Promise<Outcome> {
     const { path } = this.#upload!.folder;

@@ -23,8 +23,9 @@ export function inheritVolumes(
   const value = entryOf(section, "volumes_from");
   if (value === undefined) return;
   const sections = entriesOf(entryOf(project.model, "services"));
-  // Inherited mounts by service key. A service is added before it is read, which stops the recursion in a
-  // cycle. `linkServices` reports the cycle later.
+  // Cache of the mounts that `volumes_from` gets from each service, by the service's key. A service is added
+  // before its mounts are read, which stops the recursion if services refer to each other in a cycle.
+  // `linkServices` reports such a cycle later.
   const known = new Map<string, Inherited>();
   const mountsOf = (key: string, item: Value): Inherited => {
     const other = sections.get(key);

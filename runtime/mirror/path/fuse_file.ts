@@ -35,7 +35,10 @@ export async function createFuseFile(
   }];
 }
 
-/** Limits the number of direct reads and writes that the daemon gets at a time. Throws if fusectl is unusable. */
+/**
+ * Limits the number of direct reads and writes that the kernel sends at a time to the daemon behind the FUSE
+ * file `path`. Throws if the fusectl file system is unusable.
+ */
 export async function limitRequests(
   path: string,
   { count, signal }: { count: number; signal: AbortSignal },

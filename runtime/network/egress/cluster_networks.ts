@@ -25,7 +25,8 @@ export function networkOf(text: string): string | undefined {
   const base = formatAddress(
     bytes.map((byte, i) => byte & 0xff00 >> Math.max(0, Math.min(8, prefix - 8 * i))),
   );
-  // Reject IPv4-mapped IPv6 addresses, which `formatAddress` turns into IPv4.
+  // Reject a prefix that is too long, and IPv4-mapped IPv6 addresses. The latter are recognized because
+  // `formatAddress` has turned them into IPv4.
   return prefix > 8 * bytes.length || base.includes(":") !== address.includes(":")
     ? undefined
     : `${base}/${prefix}`;

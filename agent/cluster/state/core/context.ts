@@ -330,7 +330,10 @@ export class CoreContext {
     );
   }
 
-  /** Invalidates the cached ranking after a change of the members. */
+  /**
+   * Discards the cached order in which nodes take on work such as rescheduling. Call this after the members
+   * have changed.
+   */
   forgetRanking(): void {
     this.#rankings = {};
   }

@@ -229,7 +229,7 @@ export const deriveAgain: Derive = (_source, _base, make) => make();
 /** The state that another node has published about itself, with a signature that has yet to be verified. */
 export interface StateClaim {
   nodeId: string;
-  /** The signed bytes. */
+  /** The bytes that `signature` covers. */
   bytes: Uint8Array;
   /** The node's published state, without its workloads. */
   header: NodeStateResponse;

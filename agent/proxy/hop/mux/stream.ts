@@ -177,7 +177,9 @@ export class MuxStream implements Conn {
     this.#wake();
   }
 
-  /** Handles a reset by the peer, or the end of the session. */
+  /**
+   * Fails this stream with `error`, because the peer has reset it or the session that carries it has ended.
+   */
   break(error: Error): void {
     this.#fail(error);
   }

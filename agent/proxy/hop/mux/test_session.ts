@@ -230,7 +230,7 @@ export class RawPeer {
         this.#pieces.push(into.subarray(0, count));
       }
     } catch {
-      // The connection is closed.
+      // Reading has failed because the connection is closed, so stop reading.
     }
   }
 }

@@ -430,7 +430,10 @@ export class OwnState {
     return new Set(outdated.sort((a, b) => atMs(a) - atMs(b)).slice(0, this.#pace.proofs));
   }
 
-  /** Returns the published form of a workload if it has changed; otherwise undefined. */
+  /**
+   * Converts a local workload's state to the form in which this node publishes it. Returns undefined if there
+   * is no change to publish.
+   */
   #changed(given: WorkloadState, options: { isQuietChangeDue: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
     if (old?.given === given) return undefined;
