@@ -15,7 +15,7 @@ export function isLink(path: string): boolean {
   try {
     return Deno.lstatSync(path).isSymlink;
   } catch {
-    return false; // reported later, when the path is opened
+    return false; // Ignore the error here. It is reported later, when the path is opened.
   }
 }
 

@@ -62,8 +62,8 @@ export async function collectGarbage(
       await exclusively(id, () => deleteLease(context, leaseId));
     }
   });
-  // The mounts for user namespaces and in-memory files are needed only during an operation, so remove them
-  // for all idle containers.
+  // Remove the host's temporary mounts for user namespaces, in-memory files and network shares. They are
+  // needed only while an operation on their container is in progress.
   await attempt("mounts", async () => {
     for (const id of await context.userNamespaces.owners()) {
       await exclusively(id, () => Promise.resolve(context.userNamespaces.release(id)));

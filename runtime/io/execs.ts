@@ -23,7 +23,9 @@ export const MAX_EXECS = 256;
 export const MAX_DETACHED_EXECS = 32;
 
 export interface ExecsOptions extends Pick<ExecContext, "client" | "log" | "resolveUser"> {
-  /** Directory for the FIFOs, `<container id>/<exec id>/`. */
+  /**
+   * Directory for the FIFOs of exec processes. Each process has the subdirectory `<container id>/<exec id>/`.
+   */
   root: string;
   /** Maximum number of concurrent exec processes; {@linkcode MAX_EXECS} by default. */
   maxExecs?: number;

@@ -25,8 +25,8 @@ export interface HostResolvers {
   /** Content of {@linkcode UPSTREAM_RESOLV_CONF}; empty without systemd-resolved. */
   upstream: string;
   /**
-   * The host's own IP addresses that either file lists as name servers. Containers cannot reach name servers
-   * at these addresses.
+   * The host's own IP addresses that appear as name servers in `own` or `upstream`, the host's two
+   * resolv.conf files. Containers cannot reach name servers at these addresses.
    */
   addresses: readonly string[];
 }

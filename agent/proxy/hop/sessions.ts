@@ -165,7 +165,7 @@ class Peer {
     return streams >= Math.min(STREAMS_BEFORE_NEXT * this.#sessions.size, MAX_STREAMS - 1);
   }
 
-  /** Opens another session. Concurrent calls share one attempt. */
+  /** Opens a new session to the other node's proxy. Concurrent calls share one attempt. */
   #dial(): Promise<KeptSession> {
     return this.#dialling ??= this.#dialForAll().finally(() => this.#dialling = undefined);
   }

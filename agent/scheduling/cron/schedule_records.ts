@@ -37,7 +37,7 @@ export interface Decided {
 export interface LastRun extends Decided {
   /** Id of the node that made the decision to start or skip the run. */
   nodeId: string;
-  /** Whether the node is still starting the run. */
+  /** Whether the node `nodeId` has decided to start the scheduled run, but has not finished starting it. */
   isStarting: boolean;
   /**
    * Number of times since the last successful start that a run could not start. Runs that were skipped

@@ -81,5 +81,5 @@ export class ImagePlatforms {
 
 async function briefly(lookup: Promise<void>): Promise<void> {
   using scope = new AbortScope([], { timeoutMs: LOOKUP_WAIT_MS });
-  await untilAborted(lookup, scope.signal).catch(() => {}); // the lookup continues in the background
+  await untilAborted(lookup, scope.signal).catch(() => {}); // If the timeout expires, stop waiting. The lookup continues in the background.
 }

@@ -44,7 +44,7 @@ export interface PolicyChoice {
 
 /** Policy that a spawn request contains or names. */
 export interface ChosenPolicy {
-  /** The parsed policy; absent if the request has none. */
+  /** The spawn request's own policy, parsed. Absent if the request has none. */
   own?: Policy;
   /** Policy as JSON text; empty if the request has none. */
   policyJson: string;

@@ -92,7 +92,7 @@ export interface TagRule {
 export interface Selector {
   /** Pattern for the id or name of the workload. */
   workload?: string;
-  /** Pattern for the image, see `imagePattern` in `pattern.ts`. */
+  /** Pattern that a workload's image must match. See `imagePattern` in `pattern.ts` for the syntax. */
   image?: string;
   /** Required labels: for each label key, a pattern for the label's value. */
   labels?: Readonly<Record<string, string>>;

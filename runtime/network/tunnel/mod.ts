@@ -178,7 +178,10 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     }
   }
 
-  /** Reconciles the whole tunnel with the plan. Returns whether anything differed. */
+  /**
+   * Changes the tunnel's interface, routes and firewall rules to match the desired configuration (`plan`).
+   * Returns whether anything had to be changed.
+   */
   async #apply(plan: TunnelPlan): Promise<boolean> {
     const commands = this.#commands;
     const driver = this.#drivers[plan.kind];

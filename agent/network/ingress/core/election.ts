@@ -6,7 +6,10 @@ import { MAX_UNREACHED } from "./limits.ts";
  * node has worse connectivity.
  */
 export const FITNESS = {
-  /** The node is starting or stopping, or has no majority or no network link. */
+  /**
+   * The node cannot act as the ingress, because it is starting or stopping, cannot reach a majority, or has
+   * no network link.
+   */
   unfit: 0,
   /**
    * The node could act as the ingress, but is drained or unhealthy, so it is chosen only if no other node is
