@@ -365,8 +365,8 @@ export class MergeRules {
     if (node === undefined) return;
     if (message.incarnation < node.incarnation) return this.#outdated(node);
     if (!this.#believes(message.incarnation, { known: node.incarnation, own: false })) return;
-    // Ignore another member's claim that this node is dead if the claim dates from before the node changed
-    // its address.
+    // Ignore another member's claim that `node` is dead if the claim dates from before `node` changed its
+    // address.
     if (message.from !== config.name && message.incarnation <= node.formerIncarnation) return;
     const leaves = message.from === message.node;
     if (leaves && node !== self && config.verifyMoves && !delegate.isLeaving(node)) {
