@@ -199,7 +199,7 @@ export class Ballast implements AsyncDisposable {
     try {
       return allocate([probe], files * this.#fileBytes) === 1;
     } finally {
-      await Deno.remove(probe).catch(() => {}); // the probe file could not be created
+      await Deno.remove(probe).catch(() => {}); // Ignore a failure, because the test file may never have been created.
     }
   }
 

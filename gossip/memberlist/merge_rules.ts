@@ -131,7 +131,10 @@ export class MergeRules {
     this.updateSelf(self.meta);
   }
 
-  /** Sets this node's incarnation and meta data in its own record, without a broadcast. */
+  /**
+   * Updates the incarnation number and meta data in this node's own entry of the member list, without telling
+   * the other members.
+   */
   #restate(incarnation: number, meta = this.#ctx.self.meta): void {
     const { self, aliveCache } = this.#ctx;
     self.aliveRecord = aliveCache.of({ ...self.toAlive(), meta, incarnation });

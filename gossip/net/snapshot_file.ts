@@ -45,7 +45,8 @@ export class SnapshotFile implements AsyncDisposable {
   }
 
   /**
-   * Reads a snapshot file. Returns an empty snapshot if the file does not exist; throws an Error if it cannot be read.
+   * Reads Serf's snapshot file. Returns an empty snapshot if the file does not exist; throws an Error if it
+   * cannot be read.
    */
   static async read(
     path: string,
@@ -93,7 +94,10 @@ export class SnapshotFile implements AsyncDisposable {
     if (!this.#closed) this.#pending += this.#lines.event(event);
   }
 
-  /** Records in the file that this node has left. Resolves when the file has been written. */
+  /**
+   * Records in Serf's snapshot file that this node has left the cluster. Resolves when the file has been
+   * written.
+   */
   async leave(): Promise<void> {
     this.#pending += this.#lines.leave();
     this.#flush();

@@ -135,7 +135,10 @@ export function decodeLabels(container: Container): Record<string, string> {
   return { ...container.labels, ...(long === undefined ? {} : decodeJson(long)) as Record<string, string> };
 }
 
-/** Encodes fields of the engine's data as labels of a container. */
+/**
+ * Encodes the data that the container engine keeps about a container as labels of that container, one JSON
+ * value per field.
+ */
 export function recordLabels(record: Partial<EngineRecord>): Record<string, string> {
   return Object.fromEntries(
     Object.entries(record).map(([key, value]) => [ENGINE_PREFIX + key, JSON.stringify(value)]),

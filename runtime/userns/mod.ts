@@ -145,7 +145,8 @@ export class UserNamespaces {
       // that bind mount contains copies of the other mounts, and their mount points cannot be removed until
       // it is gone.
       for (const path of paths) this.#calls.unmountCopy(path);
-      // Not recursive: if a directory is still mounted, the removal must fail instead of deleting the layers.
+      // Do not remove recursively. If a directory is still mounted, its removal must fail instead of deleting
+      // the mounted layers.
       for (const path of paths) Deno.removeSync(path);
       Deno.removeSync(dir);
     } catch (error) {

@@ -24,7 +24,7 @@ import type { AuditLog } from "./audit_log.ts";
 
 /** Maximum number of audit log entries in a response. Beyond it, only the newest are returned. */
 export const MAX_AUDIT_ENTRIES = 5_000;
-/** Number of entries in a response if the client sets no limit. */
+/** Number of audit log entries in a response if the client sets no limit. */
 const DEFAULT_ENTRIES = 1_000;
 
 type Audits = ServiceImpl<typeof AuditService>;

@@ -47,7 +47,7 @@ export class Fields {
   keepAlive = false;
   /** Whether the Connection field lists `upgrade`, and there is an Upgrade field. */
   upgrade = false;
-  /** Whether the Connection field lists names other than `close`, `keep-alive` and `upgrade`. */
+  /** Whether the Connection header lists any names other than `close`, `keep-alive` and `upgrade`. */
   namesFields = false;
   /** Minor HTTP version: 0 or 1. */
   minor = 1;

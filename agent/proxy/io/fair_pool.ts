@@ -57,8 +57,8 @@ export class FairPool {
   }
 
   /**
-   * Acquires a slot, and evicts another occupant if necessary. Returns undefined if the pool is full and the
-   * client or workload already has a fair share.
+   * Takes a slot in the pool for a client's request or connection, and evicts another occupant if necessary.
+   * Returns undefined if the pool is full and the client or workload already has its fair share.
    */
   take(poolUser: PoolUser, occupant: Occupant): PoolSlot | undefined {
     if (!this.#makeSpace(poolUser) || (this.parent && !this.parent.#makeSpace(poolUser))) return undefined;

@@ -258,8 +258,8 @@ export class Scheduler implements Disposable {
       await schedules.settle(id, { ...run, problem, missed, isStarting: false });
     }
     const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
-    // Remove runs with a future due time first. They were started while a clock was ahead, and would
-    // otherwise always count as the newest.
+    // Remove the ended runs whose due time is in the future first. They were started while a clock was ahead,
+    // and would otherwise always count as the newest runs.
     const isMisdated = ({ workload }: ListedInstance) =>
       Number(workload.sourceRequest!.job!.dueMs) > (last ?? run).settledMs;
     ended.sort((a, b) => Number(isMisdated(b)) - Number(isMisdated(a)));

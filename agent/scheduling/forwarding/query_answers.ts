@@ -61,7 +61,7 @@ export interface QueryAnswersOptions {
  */
 export class QueryAnswers {
   readonly #options: QueryAnswersOptions;
-  /** Number of queries in progress. */
+  /** Number of gossip queries that this node is currently answering. */
   inWork = 0;
   /** Number of queries dropped because of {@linkcode MAX_QUERIES_IN_WORK}. */
   dropped = 0;

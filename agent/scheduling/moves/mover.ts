@@ -400,8 +400,8 @@ class GroupMove {
     const placing = { ...this.#options, workload: first, companions };
     const node = await this.#cluster.place(first.request, placing);
     this.nodeId = node.id;
-    // Start the accompanying workloads before yielding any progress, so that they start even if the caller
-    // stops reading.
+    // Start the other workloads of the moving group before yielding any progress, so that they start even if
+    // the caller stops reading the progress.
     const failure = await this.#follow(companions, node.id);
     // If the new node has failed, leave the old instances of the workloads in place. The old node needs those
     // instances to run the workloads again; see stranded_workloads.ts.

@@ -28,7 +28,10 @@ interface Result {
   refusal?: string;
   /** Monotonic time at which the cached result expires, in milliseconds. */
   untilMs: number;
-  /** Resolves at the end of the latest lookup, or {@linkcode LOOKUP_WAIT_MS} after its start. */
+  /**
+   * Resolves when the latest lookup of the image's platforms has finished, but at the latest {@linkcode
+   * LOOKUP_WAIT_MS} after it started.
+   */
   ready?: Promise<void>;
 }
 

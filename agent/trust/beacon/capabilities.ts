@@ -20,7 +20,7 @@ export interface MachineInfo {
  * that it publishes).
  */
 export const MAX_CAPABILITIES = 32;
-/** Maximum length of a capability, characters. */
+/** Maximum length of the name of a node's capability, such as `arch:amd64`, in characters. */
 export const MAX_CAPABILITY_LENGTH = 64;
 
 /** Returns the sorted capabilities of a machine, such as `arch:amd64` and `kvm`, for beacons and policies. */

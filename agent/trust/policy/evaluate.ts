@@ -237,7 +237,10 @@ export function judgements(evaluation: Evaluation): (nodeId: string) => Judgemen
   return (nodeId) => byId.get(nodeId) ?? { refused: "the policy was not evaluated for this node" };
 }
 
-/** Throws `denied` if the request itself violates a rule. */
+/**
+ * Throws `denied` if a spawn request violates an enforced policy rule that concerns the request itself rather
+ * than a node.
+ */
 export function checkRequest(evaluation: Evaluation, options: { policy: Policy; what: string }): void {
   const refusing = evaluation.request.filter(({ advisory }) => !advisory);
   if (refusing.length === 0) return;

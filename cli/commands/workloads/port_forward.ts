@@ -8,7 +8,7 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { resolveName } from "../project.ts";
 
-/** Maximum size of one forwarded data message, in bytes. */
+/** Maximum number of bytes of a forwarded connection's data that one API message carries. */
 const CHUNK_BYTES = 64 << 10;
 
 /** A port of a workload, and how to reach it. */

@@ -199,7 +199,7 @@ function canonical(value: Value, shape: Shape): Value {
   return { ...converted, kind: "mapping", entries };
 }
 
-/** Wraps a scalar in a mapping, as the value of `key`. */
+/** Converts a scalar to the mapping `{ [key]: scalar }`. Returns any other value, and null, unchanged. */
 function wrapped(value: Value, key: string): Value {
   if (value.kind !== "scalar" || isNull(value)) return value;
   return { ...value, kind: "mapping", entries: new Map([[key, value]]) };

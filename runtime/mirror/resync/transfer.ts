@@ -27,8 +27,8 @@ const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
 /** Largest factor by which the number of blocks in flight grows from one step of a resync to the next. */
 const MAX_GROWTH = 8;
 /**
- * How long blocks may queue on the link in addition to a round trip, in milliseconds. The workload's writes
- * wait behind these blocks.
+ * How long a resync's blocks may wait in the queue of the network link, in addition to one round trip, in
+ * milliseconds. The workload's writes wait behind these blocks.
  */
 const QUEUE_MS = 50;
 /**

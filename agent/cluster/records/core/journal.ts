@@ -9,7 +9,10 @@ export interface JournalContent {
   entries: Uint8Array[];
   /** Number of damaged regions in the journal file, not counting one after the last undamaged entry. */
   damaged: number;
-  /** Number of bytes after the last undamaged entry, for example from an interrupted write. */
+  /**
+   * Number of bytes at the end of the journal file that follow the last undamaged entry, for example from an
+   * interrupted write.
+   */
   tornBytes: number;
 }
 

@@ -78,7 +78,10 @@ export const GOSSIP = {
   query: "hypercore_query",
   /** State broadcast of the upstream Go implementation, which contains fragments of a `NodeStateResponse`. */
   stateBroadcast: "hypercore_state_broadcast",
-  /** A `hypercore.v1.StateUpdate` relative to the previous version. */
+  /**
+   * Gossip event with the changes of a node's state since its previous version. The payload is a
+   * `hypercore.v1.StateUpdate`.
+   */
   stateDelta: "hypercore_state_delta",
   /**
    * A query for the log of a removed workload, by id or name. Every agent responds, with an empty payload if

@@ -108,7 +108,8 @@ export function parseIngress(text: string | undefined): PublishedIngress | undef
       .filter(([subject]) => subject === COMMAND || isAddress(subject)).slice(0, MAX_FLOATING_ADDRESSES + 1);
     return {
       standings: Object.fromEntries(known.map(([subject, standing]) => [subject, parseStanding(standing)])),
-      // Accepts only valid IP addresses, because they become arguments of the operator's program.
+      // Keep only valid IP addresses from the other node's state, because they become arguments of the
+      // operator's `--entry-command` program.
       addresses: (addresses as unknown[]).filter(isAddress).slice(0, 2),
       isLastResort: isLastResort === true,
     };

@@ -38,8 +38,8 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns whether it is time to probe, and if so, records that the probes have started. Probing continues
-   * even if the clock is set back.
+   * Returns whether the next round of health probes is due. If it is, records the current time as the start
+   * of that round. Rounds continue even if the clock is set back.
    */
   claim(nowMs: number): boolean {
     if (Math.abs(nowMs - this.#probedAtMs) < PROBE_EVERY_MS) return false;

@@ -129,8 +129,9 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const directoriesOf = ({ service: { template } }: NewReplica) =>
     template!.onePerNode ? [] : pinnedDirectories(template!);
   const owner = joinedWorkload(replica.service.template!);
-  // Two services that mount the same host path must run on the same node, unless no node admits both. The
-  // path then refers to different directories on different nodes.
+  // Find the replicas that mount the same host path as this one, and so must run on the same node. Leave out
+  // those that no node admits together with this replica; for them, the path refers to a different directory
+  // on another node.
   const sharers = all.filter((other) =>
     commonDirectory(directoriesOf(replica), directoriesOf(other)) !== undefined &&
     other.nodeIds.some((id) => replica.nodeIds.includes(id))

@@ -470,7 +470,7 @@ export class FetchPlan {
     this.#ready.delete(nodeId);
   }
 
-  /** Handles the end of a fetch. A failed one is retried with exponential backoff. */
+  /** Handles the end of a fetch of a node's state. A failed fetch is retried with exponential backoff. */
   done(nodeId: string, options: { ok: boolean; nowMs: number }): void {
     const need = this.#need(nodeId);
     if (need === undefined) return;
