@@ -133,7 +133,7 @@ class Supervisor implements ReplaceableProxy {
   /** Summed counters of workers that have crashed. */
   #past: ProxyStats[] = [];
   #hop?: HopSettings;
-  /** Queue of changes, which are applied one at a time. */
+  /** Applies changes to the proxy one at a time. */
   readonly #queue = new Mutex();
   #isRetired = false;
   #closed = false;

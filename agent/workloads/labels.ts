@@ -47,7 +47,7 @@ export interface WorkloadRecord {
   exitCode?: number;
   /** Reason for the end of the last run, for example `unhealthy`; absent if only the exit code is known. */
   exitReason?: string;
-  /** Message for the operator, for example that a disk was missing. */
+  /** Message for the operator about the workload, for example that its disk was missing. */
   notice?: string;
   /** Health status in the latest run; absent before the first result. */
   health?: HealthStatus;
@@ -117,7 +117,7 @@ function logOwnerLabels(request: VmSpawnRequest): Record<string, string> {
   return name ? { [LOG_OWNER_LABEL]: formatLogOwner({ name, applicationId }) } : {};
 }
 
-/** Returns the labels that contain a workload's state, without its spawn request. */
+/** Returns the container labels that store a workload's state, without its spawn request. */
 export function encodeState(record: Omit<WorkloadRecord, "request">): Record<string, string> {
   const state: Record<string, string | number> = {
     complete: record.isComplete ? "1" : "0",

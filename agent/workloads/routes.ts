@@ -19,7 +19,10 @@ export const PORT_RETRY_MAX_MS = 60_000;
  * agent/network/ports/mod.ts.
  */
 export interface WorkloadPorts {
-  /** Opens and closes ports; calls must not overlap. Returns the ports that could not be opened. */
+  /**
+   * Opens and closes the node's published ports to match `table`. Calls must not overlap. Returns the ports
+   * that could not be opened.
+   */
   apply(table: PortTable): Promise<PortFailure[]>;
   /** Throws if the agent or another program is using one of the ports. */
   check(ports: readonly PublishedMapping[]): Promise<void>;

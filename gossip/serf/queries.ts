@@ -55,7 +55,7 @@ export interface QueryOptions {
    * Otherwise, and always in a very small cluster, all members gossip the query.
    */
   isDirect?: boolean;
-  /** Whether every receiver acks immediately. */
+  /** Whether every member that receives the query must acknowledge it immediately. */
   requestAck?: boolean;
   /** Number of members that relay a copy of each response, in case the direct packet is lost. */
   relayFactor?: number;

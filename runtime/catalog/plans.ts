@@ -7,7 +7,7 @@ export type Requirement =
   | { kind: "program"; name: string }
   /** The runtime requires a regular file at `path`. */
   | { kind: "file"; path: string; what: string }
-  /** Hardware virtualization. */
+  /** The runtime requires hardware virtualization (KVM). */
   | { kind: "kvm" };
 
 /** Options that containerd passes to the shim. */

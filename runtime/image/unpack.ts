@@ -24,7 +24,10 @@ const FINGERPRINT_LABEL = "hypercore.engine/fingerprint";
 export interface UnpackContext {
   client: ContainerdClient;
   snapshotter: string;
-  /** Serializes unpacking per chain id. */
+  /**
+   * One lock per chain id, which identifies an image layer together with the layers below it, so that the
+   * same layer is not unpacked twice at once.
+   */
   chains: KeyedLock;
   reclaim?: Reclaim;
   leaseId: string;

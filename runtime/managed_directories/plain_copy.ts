@@ -57,7 +57,10 @@ export class PlainCopy implements Disposable {
   readonly #mounts: ManagedMounts;
   #managed: ManagedDirectory | undefined;
   #target!: Entry;
-  /** The destination directory, if it cannot be renamed. Its entries are then replaced one by one. */
+  /**
+   * The directory to which the volume's files are copied. Set only if that directory cannot be renamed, in
+   * which case its entries are replaced one by one.
+   */
   #fixed: ForeignFile | undefined;
   /**
    * The directory that holds the staged copy of the volume's files. After the copy is moved into place, it

@@ -109,7 +109,10 @@ export class PreparedNetworks implements AsyncDisposable {
     };
   }
 
-  /** Schedules the creation of the next network after an idle time, unless the pool is full, paused or closing. */
+  /**
+   * Schedules the creation of the next spare container network after an idle time, unless the pool of spare
+   * networks is full, paused or closing.
+   */
   #plan(): void {
     clearTimeout(this.#timer);
     if (this.#pauses > 0 || this.#isClosed || this.#ready.length >= MAX_PREPARED) return;

@@ -109,8 +109,8 @@ export function oldSourceOf(
   // directories.
   if (task.some((own) => shows(own, present))) return undefined;
   const own = task.find(({ path }) => path === mountPoint);
-  // The mount may be missing because the process has called chroot, and then does not list mounts outside of
-  // its new root.
+  // Report nothing if the container's mount table lacks the mount. That can happen if its process has called
+  // chroot, because the table then omits the mounts outside the new root.
   if (own === undefined) return undefined;
   // If the source is in a volume or a managed directory, do not report that its file system was mounted anew.
   // The agent itself remounts these, and restarts the containers that use them.

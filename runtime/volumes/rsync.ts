@@ -227,7 +227,7 @@ export class FileReceiver {
       isCompressed: this.#isCompressed,
     };
     for await (const { stream, startedAtMs: senderMs } of this.#open(request, signal)) {
-      stream.send(output).catch(() => {}); // rsync itself reports a broken stream
+      stream.send(output).catch(() => {}); // ignore a failure to send to the other node, because rsync itself reports a broken stream
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
       if (rest === undefined) continue; // the stream ended before the list of changed files was complete; the RPC or rsync reports the error

@@ -184,7 +184,7 @@ class OpenedStream implements ByteStream {
   };
 }
 
-/** Stream on the node that accepts it. */
+/** A byte stream between two nodes, as seen by the node that accepted the connection. */
 class AcceptedStream implements ByteStream {
   readonly #socket: TLSSocket;
 

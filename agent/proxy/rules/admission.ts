@@ -75,7 +75,8 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   if (redirect !== undefined) throw redirect.with(response?.added ?? []);
   if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");
   const { rest, prefix } = stripPrefix(rule, path);
-  // Checks the path again, because stripping a prefix that ends within a segment can expose a dot segment.
+  // Check the path again after its prefix was stripped, because removing a prefix that ends within a segment
+  // can leave a `.` or `..` segment.
   if (prefix !== undefined && normalPath(rest) !== rest) throw new HttpError(400, "the path is ambiguous");
   // Looks up the target again, because the routes can change while a password is being checked.
   const currentTarget = () => {

@@ -31,7 +31,7 @@ export interface SiteRequest {
    */
   scheme: "http" | "https";
   host: Pick<Authority, "hostname">;
-  /** Path and query. */
+  /** Path and query of the request's URL. */
   path: string;
 }
 

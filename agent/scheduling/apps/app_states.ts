@@ -69,8 +69,8 @@ export class AppStates {
    */
   list(application: string, { hasUrls = true } = {}): AppState[] {
     const { store, core } = this.#options;
-    // The reachability of the nodes. Computed lazily, because that lists all nodes and only mirrored volumes
-    // need it.
+    // Which nodes are reachable. Computed lazily, because computing it lists all nodes, and only mirrored
+    // volumes need it.
     let known: NodeReach | undefined;
     const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
     if (application === "") {

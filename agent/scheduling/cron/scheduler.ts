@@ -224,9 +224,9 @@ export class Scheduler implements Disposable {
    */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
     const { core, nodeId: selfId } = this.#options;
-    // If the record says that this very node is starting a run, an earlier agent process must have written it
-    // and then died. The current process handles one run of a schedule at a time, so it cannot be starting a
-    // run now.
+    // A start was interrupted if the starting node is unreachable, or if it is this node. In the second case,
+    // an earlier agent process must have begun the start and then died, because the current process handles
+    // one run of a schedule at a time and is not starting one now.
     return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
   }
 

@@ -119,8 +119,9 @@ export class Containers {
       const availability = siblings.length === 0 && awaited.has(owner)
         ? "switching"
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);
-      // Show only the container's networks that the client, such as Traefik, is in too. Traefik picks any of
-      // the listed networks, and the container has an address for it only in those.
+      // Find the networks that the listed container shares with the client of the Docker socket, such as
+      // Traefik. If there are any, show only those. Traefik picks any of the listed networks, and it can
+      // reach the container only in a shared one.
       const shared = Object.entries(description.networks).filter(([name]) => client.networks.includes(name));
       const ports = new Set([...description.exposedPorts, this.#imagePorts.get(owner)!]);
       const isPublished = (port: number) =>

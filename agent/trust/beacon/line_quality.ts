@@ -46,7 +46,9 @@ interface Line {
  * machine; `nowMs` is a monotonic time.
  */
 export class LineQuality {
-  /** Measurements by node name, least recently probed first. */
+  /**
+   * Measured round-trip times and packet loss to each other node, by node name, least recently probed first.
+   */
   readonly #lines = new Map<string, Line>();
 
   /** Number of other nodes for which round-trip times and packet loss have been measured. */

@@ -47,8 +47,8 @@ export interface MachinePorts {
    */
   listeners: ListeningSocket[];
   /**
-   * The connections that conntrack lists from the selected clients to this machine's addresses, without
-   * duplicates. Empty unless the caller is root.
+   * The connections to this machine's addresses that conntrack lists, without duplicates. Includes only those
+   * from the client addresses that were asked for. Empty unless this process runs as root.
    */
   flows: Flow[];
 }

@@ -211,8 +211,8 @@ export const FETCH_RETRY_MAX_MS = 60_000;
  */
 export const FETCH_DELAY_MS = 300;
 /**
- * Maximum jitter of a fetch, in milliseconds per node of the cluster. Larger clusters need more jitter, because all nodes may fetch
- * the same state at once.
+ * Maximum random delay before another node's state is fetched, in milliseconds per node of the cluster.
+ * Larger clusters need a longer delay, because all nodes may fetch the same state at once.
  */
 export const FETCH_SPREAD_MS = 2;
 /**
