@@ -416,7 +416,10 @@ export class Serf implements AsyncDisposable {
     return this.#keyQuery("install-key", key, options);
   }
 
-  /** Makes an installed key the primary on every member. */
+  /**
+   * Makes a gossip key that is already installed the primary key on every member. The primary key encrypts
+   * outgoing messages.
+   */
   useKey(key: Uint8Array, options?: { timeoutMs?: number }): Promise<KeyResult> {
     return this.#keyQuery("use-key", key, options);
   }

@@ -138,8 +138,8 @@ export class NodeAddresses implements AsyncDisposable {
   }
 
   /**
-   * Adopts and stores an address from {@linkcode learnable}, because a joining node has reached this node
-   * there. Never throws.
+   * Makes `learned` this node's advertised address and stores it, because a joining node has reached this
+   * node at that address. The address must come from {@linkcode learnable}. Never throws.
    */
   async learn(learned: InterfaceAddress): Promise<void> {
     const former = this.#own!.address;

@@ -129,7 +129,10 @@ export class Workload {
    * recovered since its last start began.
    */
   skipsBackoff = false;
-  /** Incremented by each change. A reconciliation skips workloads whose version has changed since it read their state. */
+  /**
+   * Incremented by each change of this workload. A reconciliation with the container engine skips workloads
+   * whose version has changed since it read their state.
+   */
   version = 0;
   /** Latest proof of the workload's resource usage, if any. */
   proof?: WorkloadProof;

@@ -8,7 +8,10 @@ const BATCH = 16;
 
 /** Idle timeout after which an open file is closed, in milliseconds. */
 const IDLE_MS = 10_000;
-/** Maximum number of files that are kept open. Further files are opened and closed for each read. */
+/**
+ * Maximum number of files with containers' usage counters that are kept open. Further files are opened and
+ * closed for each read.
+ */
 const MAX_OPEN = 4_096;
 const BUFFER_BYTES = 64 << 10;
 

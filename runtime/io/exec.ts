@@ -276,7 +276,7 @@ const EXEC_DRAIN_MS = 3_000;
 
 /** The resources that an exec session owns, and releases when it finishes. */
 export interface ExecSessionOptions extends PipedProcessOptions {
-  /** Cancels waiting for `exited`. */
+  /** Cancels the wait for the exec process to exit (the promise `exited`). */
   stopWaiting: () => void;
   /** Whether disposal kills the whole process group. */
   endsGroup: boolean;

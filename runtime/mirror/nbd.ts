@@ -210,7 +210,7 @@ export class NbdClient implements Disposable {
  * costs several times as much as a probe.
  */
 export class NbdPool implements Disposable {
-  /** Connections that are not in use, by the name of their export. */
+  /** NBD connections that are not in use, by the name of their NBD export. */
   readonly #idle = new Map<string, NbdClient>();
   #isClosed = false;
 

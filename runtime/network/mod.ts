@@ -428,7 +428,8 @@ export class ContainerNetworks implements Network {
     return this.#attachInSubnets(id, options).catch(async (error) => {
       const { claimSubnet } = this;
       if (!(error instanceof NoAddressError) || claimSubnet === undefined) throw error;
-      // Add the subnet outside the container's lock, because repairing the rules may need that lock.
+      // Add another subnet to this node, because no address is free. Do so outside the container's lock,
+      // because repairing the firewall rules may need that lock.
       const adding = this.#adding.runExclusive(() =>
         usable === this.#usable ? this.#addSubnet(claimSubnet) : undefined
       );

@@ -29,7 +29,10 @@ import { decodeEntry, encodeEntry, fromWire, keyProblem, SEALING_BYTES } from ".
  * must double before the next one.
  */
 const REWRITE_BYTES = 1 << 20;
-/** Maximum number of changes in one batch. Preparing a batch blocks the event loop. */
+/**
+ * Maximum number of changes to cluster records in one batch. The limit is needed because preparing a batch
+ * blocks the event loop.
+ */
 const BATCH_CHANGES = 128;
 /**
  * Size of the pieces in which the record file is written during compaction, in bytes. Encoding a piece blocks

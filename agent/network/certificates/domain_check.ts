@@ -45,7 +45,10 @@ export interface DomainCheckOptions {
   /** Names and addresses of nodes that the error message suggests for DNS records, such as "n1: 203.0.113.10". */
   nodes: readonly string[];
   network: DomainNetwork;
-  /** Whether the check fails if none of the domain's addresses responds. */
+  /**
+   * Whether the check that the domain points to this cluster fails if none of the domain's addresses
+   * responds.
+   */
   mustAnswer: boolean;
   signal: AbortSignal;
 }

@@ -102,7 +102,7 @@ export class Survey {
       peerIds: readonly string[];
       published: Ports[];
       isQuick: boolean;
-      /** Whether a deploy is waiting for the result, which shortens the timeout. */
+      /** Whether a deployment is waiting for this read of the node's firewall, which shortens the timeout. */
       isPressing: boolean;
       signal: AbortSignal;
     },

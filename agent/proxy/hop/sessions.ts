@@ -23,7 +23,10 @@ export const STREAMS_BEFORE_NEXT = 64;
  * session can close before the stream is opened. If all attempts fail, the request gets 502.
  */
 export const MAX_DIALS = 3;
-/** Retry delay after a failed attempt to open an additional session, milliseconds. */
+/**
+ * Delay before retrying after an additional session to another node's proxy could not be opened, in
+ * milliseconds.
+ */
 const AHEAD_RETRY_MS = 1_000;
 
 export interface HopSessionsOptions {

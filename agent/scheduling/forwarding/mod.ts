@@ -311,8 +311,8 @@ function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
     methods,
     access: {
       open: { ...ENTER, ...BY_EXEC_SYNC, recorded: SESSION },
-      // No scope check is needed, because the service accepts input only from the token that opened the
-      // terminal.
+      // Sending input to a terminal needs no check of the token's scope, because the service accepts input
+      // only from the token that opened the terminal.
       send: { role: "operate", scope: "any" },
     },
     fields: [...EXEC_FIELDS, rules(TerminalInputSchema, { terminal: "free", message: "nested" })],

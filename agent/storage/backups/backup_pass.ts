@@ -25,7 +25,10 @@ export async function backUpFiles(
   { restic, signal, isDraft = false, onParentRead }: {
     restic: Pick<Restic, "run">;
     signal: AbortSignal;
-    /** Whether to accept an incomplete snapshot. Files can disappear while restic reads them. */
+    /**
+     * Whether this is a preliminary backup, for which an incomplete snapshot is accepted. Files can disappear
+     * while restic reads them.
+     */
     isDraft?: boolean;
     /**
      * Called when restic requests the parent snapshot. restic reads no files until the returned promise

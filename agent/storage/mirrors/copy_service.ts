@@ -151,8 +151,8 @@ export function copyService(
       return {};
     },
     async judge({ register }, call) {
-      // Use the volume state that the caller has sent without storing it, because a node with a full disk
-      // must still be able to respond.
+      // Use the volume's replicated state from the calling node's request, but do not store it, because a
+      // node with a full disk must still be able to respond.
       const given = register && plain(register);
       if (!isRegister(given)) {
         throw new RuntimeError("invalid", "Cannot assess the copies of a volume: its register is malformed");

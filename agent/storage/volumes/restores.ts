@@ -168,8 +168,8 @@ export class Restores {
 
   /** Clears the notice that a volume was restored, for `volume acknowledge`. */
   async acknowledge(register: Register): Promise<void> {
-    // Clear the notice only if it is still about the restore that the operator has seen, and not about a
-    // later one.
+    // Clear the notice that the volume was restored only if it is still about the restore that the operator
+    // has seen, and not about a later one.
     await this.#options.copies.cluster.registers.change(
       register,
       (current) =>

@@ -269,7 +269,10 @@ class HealthWatch implements AsyncDisposable {
     this.#update((nowMs) => this.#schedule.finish(action.check, result, nowMs));
   }
 
-  /** Applies `change` to the schedule. Then calls `onResult` if the status has changed or is "unhealthy". */
+  /**
+   * Applies `change` to the schedule of the workload's health checks. Then calls `onResult` if the health
+   * status has changed or is "unhealthy".
+   */
   #update(change: (nowMs: number) => void): void {
     if (this.#closing.signal.aborted) return;
     const before = this.#schedule.status;

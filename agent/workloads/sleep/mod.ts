@@ -283,8 +283,8 @@ export class Sleeper implements WorkloadSleeper {
       const uses = await Promise.all([this.#hold(workload), this.#holdForwarded(id)]);
       const delayMs = this.#msUntilSleep(watch, totalUse(uses));
       if (delayMs > 0) return delayMs;
-      // Store the labels before stopping, so that the next agent keeps the workload asleep if this agent is
-      // killed.
+      // Mark the workload as asleep in its container's labels before stopping it, so that the next agent
+      // keeps the workload asleep if this agent is killed.
       await engine.setLabels(id, encodeState(next));
       if (this.#watches.get(id) !== watch) return 0; // The workload is no longer watched for idleness, which means that it is being stopped.
       workload.record = next;

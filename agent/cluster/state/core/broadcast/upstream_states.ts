@@ -169,7 +169,10 @@ export const MAX_BROADCASTS_PER_NODE = 2;
  * rejected.
  */
 export const MAX_BROADCASTING_NODES = 1_024;
-/** Maximum number of fragments per broadcast. */
+/**
+ * Maximum number of fragments into which a node of the upstream Go implementation may split one broadcast of
+ * its state.
+ */
 export const MAX_FRAGMENTS = MAX_STATE_WORKLOADS;
 
 const KINDS = ["complete", "begin", "part", "finish"] as const;
