@@ -288,7 +288,10 @@ export interface ContainerSpec extends OciOptions {
 export interface CreateOptions {
   signal?: AbortSignal;
   onPull?: (progress: PullProgress) => void;
-  /** Called when a step begins, with "unpacking", "network" or "starting". */
+  /**
+   * Called when a step of creating the container begins. The argument is "unpacking", "network" or
+   * "starting".
+   */
   onStep?: (step: string) => void;
   /**
    * Returns mounts for the image's `VOLUME` declarations, except those that {@linkcode ContainerSpec.mounts} already contains.

@@ -58,7 +58,10 @@ export interface ApiListenerOptions {
    * Time after which an idle connection is closed, in milliseconds; {@linkcode IDLE_TIMEOUT_MS} by default.
    */
   idleTimeoutMs?: number;
-  /** Called for each connection that is refused or evicted at the limit. */
+  /**
+   * Called for each connection that is refused or closed because the API port has reached its maximum number
+   * of connections.
+   */
   onRefused?: () => void;
 }
 

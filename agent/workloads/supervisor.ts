@@ -534,7 +534,10 @@ export class Supervisor {
     }
   }
 
-  /** Returns the workload of a container. If the agent does not know the workload yet, adds it. */
+  /**
+   * Returns the agent's in-memory `Workload` object for a container. If there is none yet, creates one from
+   * the container's stored record and registers it.
+   */
   #know(container: ContainerInfo, record: WorkloadRecord): Workload {
     const context = this.#context;
     const known = context.workloads.get(container.id);

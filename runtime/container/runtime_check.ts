@@ -13,8 +13,8 @@ import { killOrphanedProcesses, type ProcessOwner } from "./orphaned_processes.t
 import { TASK_TIMEOUT_MS } from "./task.ts";
 
 /**
- * How often a failed check is retried, and how often the OCI runtime's executable is examined for changes, in
- * milliseconds.
+ * How often a failed check of the container runtime is retried, and how often the OCI runtime's executable is
+ * examined for changes, in milliseconds.
  */
 const INTERVAL_MS = 5_000;
 

@@ -73,7 +73,7 @@ export interface Script {
   /** Name of the directory entry that the script replaces. The entry must not be a mount point. */
   replaces: string;
   input: AsyncIterable<Uint8Array>;
-  /** Number of bytes that the script writes. */
+  /** Size of the file that the script writes, in bytes. */
   sizeBytes: number;
   signal: AbortSignal;
 }

@@ -13,7 +13,10 @@ export interface ClientSessionsOptions {
   client: ContainerdClient;
   /** Exit codes of the containers whose tasks were deleted, by container id; see {@linkcode TaskProcess}. */
   exitCodes: ReadonlyMap<string, number>;
-  /** Directory of the pipes, one subdirectory per container. */
+  /**
+   * Directory of the named pipes through which clients are attached to containers. It has one subdirectory
+   * per container.
+   */
   root: string;
   log: Log;
 }

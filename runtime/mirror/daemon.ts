@@ -220,7 +220,8 @@ export class Daemon {
     const dir = `${this.dir}/${SOCKET_DIR}`;
     const path = `${this.dir}/${name}`;
     await Deno.mkdir(dir);
-    // World-writable is safe here, because only the daemon's group can enter the parent directory.
+    // Let other users write to the directory, so that the unprivileged daemon can create its socket there.
+    // This is safe, because only the daemon's group can enter the parent directory.
     await Deno.chmod(dir, 0o703);
     await create();
     await Deno.chmod(dir, 0o700);

@@ -193,7 +193,7 @@ export class CheckSchedule {
     this.#dueMs = Math.min(this.#dueMs, Math.max(nowMs, this.#restoredMs + this.#pauseMs));
   }
 
-  /** Reports whether a check is due. */
+  /** Reports whether it is time to check the host's network configuration. */
   isDue(nowMs: number): boolean {
     return nowMs >= this.#dueMs;
   }

@@ -3,7 +3,7 @@ const BASE64URL = { alphabet: "base64url", omitPadding: true } as const;
 
 export interface TokenFields {
   name: string;
-  /** Random secret in base64url. */
+  /** The secret part of the API token: random bytes in base64url. */
   secret: string;
   /**
    * Fingerprint of the public key in the agents' self-signed API certificates, by which a client verifies the

@@ -59,7 +59,7 @@ interface Answer {
   askedMs: number;
   /** When the node began to answer that it cannot run the workloads. Absent if its answer is that it can. */
   ineligibleMs?: number;
-  /** The node's free capacity when it was last eligible. */
+  /** The free capacity that the node reported when it last answered that it could run the workloads. */
   formerCapacity?: Capacity;
 }
 

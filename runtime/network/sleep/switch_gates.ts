@@ -112,8 +112,8 @@ export class SwitchGates implements Disposable {
   }
 
   /**
-   * Lets through the connections that `source` has asked to hold back, except for those that are still listed
-   * in `waits`.
+   * Releases the connections that are held back on behalf of `source`, except those that a rule in `waits`
+   * still holds back.
    */
   retain(source: WaitSource, waits: readonly Wait[]): void {
     const kept = new Set(waits.map((wait) => keyOf(source, wait)));

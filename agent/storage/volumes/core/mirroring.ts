@@ -48,7 +48,10 @@ export function hasImage(register: Register | undefined): boolean {
   return copiesOf(register).length > 0;
 }
 
-/** Reports whether these settings ask for a disk image. */
+/**
+ * Reports whether a volume with these settings must be stored as a disk image, because it should have mirrors
+ * or snapshots.
+ */
 export function wantsImage(
   { wanted, snapshots = false }: Pick<Mirroring, "wanted" | "snapshots"> = PLAIN,
 ): boolean {
