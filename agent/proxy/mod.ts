@@ -368,7 +368,7 @@ class Supervisor implements ReplaceableProxy {
     this.#closed = true;
     this.#certificateFiles?.[Symbol.dispose]();
     await this.#handOvers[Symbol.asyncDispose]();
-    await this.#queue.runExclusive(() => {}); // Wait for the changes that were queued earlier.
+    await this.#queue.runExclusive(() => {}); // Wait for queued changes to the proxy's workers before stopping them.
     await Promise.all(this.#slots.map(async (slot) => {
       clearTimeout(slot.timer);
       await slot.handle?.stop(this.#limits.shutdownGraceMs);

@@ -199,7 +199,8 @@ export function readModel(input: ComposeInput) {
   const name = given || own === undefined
     ? parsedName(expected)
     : parsedBy(own, (text) => parseApplicationName(normalizedName(text) || text));
-  // The files may use COMPOSE_PROJECT_NAME, so they are read again if the final name differs from the expected one.
+  // Read the Compose files again if the project's final name differs from the expected one, because they may
+  // refer to COMPOSE_PROJECT_NAME.
   if (name !== expected) result = read(name);
   for (const [key, value] of result.model.entries) {
     if (!ROOT_KEYS.includes(key)) {

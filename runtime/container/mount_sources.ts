@@ -38,8 +38,8 @@ const WITH_MOUNT_TABLE = ["runc", "crun", "vm"];
 const PENDING_LABEL = `${ENGINE_PREFIX}pendingTargets`;
 
 /**
- * The targets of the mounts whose sources were changed while the task with this pid was running. The task
- * still has the old sources mounted.
+ * The container paths of the mounts whose host sources were changed while the container was running. The
+ * running process, `pid`, still has the old sources mounted.
  */
 interface PendingTargets {
   pid: number;

@@ -24,8 +24,8 @@ export async function withLease<T>(
   signal?.throwIfAborted();
   let failed = true;
   try {
-    // The call ignores `signal`, and the lease is deleted even if the call fails: containerd may have created the lease although
-    // the response was lost.
+    // Create the containerd lease without passing `signal`. The `finally` block deletes the lease even if
+    // this call fails, because containerd may have created it although the response was lost.
     await client.leases.create({ id, labels: { [LEASE_LABEL]: "1", "containerd.io/gc.expire": expiry } });
     signal?.throwIfAborted();
     const result = await work(id);

@@ -121,7 +121,8 @@ export class Daemon {
   }
 
   /**
-   * Starts the daemon, and resolves when its options have taken effect. Removes the daemon after a failure.
+   * Starts the QEMU storage daemon, and resolves once it has applied `options`. Removes the daemon after a
+   * failure.
    */
   start(options: readonly DaemonOption[], how: StartOptions): Promise<void> {
     return this.startProgram([

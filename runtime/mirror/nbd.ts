@@ -48,7 +48,8 @@ export class NbdClient implements Disposable {
   }
 
   /**
-   * Connects to the export `name`. With `hasBitmap`, also selects the export's dirty bitmap of the same name.
+   * Connects to the NBD export `name` of a QEMU daemon. With `hasBitmap`, also selects the export's dirty
+   * bitmap of the same name.
    */
   static async open(
     daemon: Daemon,

@@ -142,7 +142,9 @@ function sum(nodes: Iterable<NodeMetrics>): Map<string, Metrics> {
   return sums;
 }
 
-/** Shifts the values of a history so that the last value belongs to `minute`. */
+/**
+ * Shifts a series of per-minute measurements so that its last value belongs to `minute`. New values are zero.
+ */
 function advance(history: History, minute: number): void {
   const passed = history.minute === 0 ? 1 : Math.min(MINUTES, minute - history.minute);
   if (passed <= 0) return;

@@ -237,7 +237,10 @@ export class CertificateOrder {
   }
 }
 
-/** Timeout of the operator's program, milliseconds. Long, because the program may wait for DNS propagation. */
+/**
+ * Timeout of the operator's program that creates the DNS record for an ACME challenge, in milliseconds. It is
+ * long, because the program may wait for DNS propagation.
+ */
 const COMMAND_MS = 600_000;
 const MAX_REASON_LENGTH = 300;
 

@@ -45,7 +45,10 @@ export interface LastRun {
   wasStopped: boolean;
 }
 
-/** A part of a node's history. */
+/**
+ * Some of the events and incidents that a node has recorded, with the periods in which it could observe the
+ * cluster (`coverage`).
+ */
 export interface Excerpt {
   coverage: Coverage;
   incidents: StoredIncident[];

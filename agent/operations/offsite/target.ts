@@ -39,8 +39,8 @@ const KEY_ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const KEY_CHARACTERS = 32;
 
 /**
- * Parses the address of a target in restic's notation. Throws `invalid` without quoting the address, because
- * it may contain a password.
+ * Parses the address of an offsite backup repository (the target) in restic's notation. Throws `invalid`
+ * without quoting the address, because it may contain a password.
  */
 export function parseTargetAddress(url: string): TargetAddress {
   if (url.length <= MAX_URL_LENGTH && !/\p{Cc}/u.test(url)) {

@@ -253,7 +253,10 @@ class KeptSession implements Watched {
     return this.session.open();
   }
 
-  /** Drains the session because the node was removed or has changed. */
+  /**
+   * Lets the open streams of this session to another node's proxy finish, and then closes it. Called when
+   * that node was removed or has changed.
+   */
   retire(): void {
     this.#isRetired = true;
     this.#onChange();

@@ -328,8 +328,9 @@ export class ClusterMoves {
   }
 
   /**
-   * If the source node has a fault that keeps it from handing over volumes, returns an error that says so.
-   * Otherwise returns `cause`, the target's error.
+   * Chooses the error to report for a failed move. If the node that the workload is leaving has a fault that
+   * keeps it from handing over volumes, returns an error that says so. Otherwise returns `cause`, the error
+   * from the destination node.
    */
   #blameSource({ id, nodeId, nodeName }: Movable, cause: unknown): unknown {
     const conditions = this.#options.core.reads.conditions(nodeId);

@@ -35,8 +35,8 @@ export class UpstreamNodes {
   }
 
   /**
-   * Starts a workload on a node. The node generates the workload's id. Throws `unavailable` with the node's reason, and `invalid`
-   * if the request is too long.
+   * Starts a workload on a node that runs the upstream Go implementation. That node generates the workload's
+   * id. Throws `unavailable` with the node's reason, and `invalid` if the request is too long.
    */
   async spawn(
     member: ClusterMember,

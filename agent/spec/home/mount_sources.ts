@@ -98,7 +98,10 @@ export function nestedAnonymousTargets(service: Service, application: string): s
   ).map(({ target }) => target);
 }
 
-/** Returns one `LocalMount.path` relative to `outer`, or undefined if it is neither `outer` nor inside it. */
+/**
+ * Returns `path` relative to `outer`, or undefined if it is neither `outer` nor inside it. Both are paths
+ * relative to the project directory, as in `LocalMount.path`.
+ */
 export function pathBelow(path: string, outer: string): string | undefined {
   if (!`${path}/`.startsWith(`${outer}/`)) return undefined;
   const rest = path.slice(outer.length + 1);

@@ -16,7 +16,7 @@ import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import { askMirrors, findReadierMirror } from "./primary_writes.ts";
 
-/** How often a queued takeover checks whether it may begin, in milliseconds. */
+/** How often a queued takeover of mirrored volumes checks whether it may begin, in milliseconds. */
 const POLL_MS = 50;
 /**
  * How long this node waits before it takes over a volume if another mirror could do so faster, in

@@ -90,7 +90,7 @@ export async function restore(
   const { atMs, unchanged, problems, stoppedServices, advice, ...response } = await call(
     (apps, call) => apps.restore(request, call),
     {
-      // This text begins the error message only after a broken connection or Ctrl-C. Errors from the agent
+      // `action` begins the error message only after a broken connection or Ctrl-C. Errors from the agent
       // already say what failed.
       action:
         `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,

@@ -324,7 +324,8 @@ export class MuxSession implements StreamCarrier, Watched {
     const bytes = source.buffer.subarray(source.start, source.start + count);
     source.start += count;
     this.#left -= count;
-    // The stream may have been closed in the middle of the frame.
+    // Look up the stream that this data belongs to again, because it may have been closed while the frame was
+    // only partly received.
     const receiver = this.#receiver && this.#streams.get(this.#receiver.state.id);
     receiver?.receive(bytes);
     if (this.#left > 0) return;

@@ -171,7 +171,8 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
     !mayCreateData(situation, replica)
   ) return `it is unhealthy: ${healthReason}`;
   if (isJob(situation, service!.name)) return undefined;
-  // The time limit starts only when the container starts, because pulling a large image can take long.
+  // Do not count the time limit for becoming ready until the replica's container has started, because pulling
+  // a large image can take long.
   if (instance.isLive && instance.workload.startedAtMs === 0n) return undefined;
   const limitMs = READY_MS + (instance.workload.sourceRequest?.health?.startPeriodMs ?? 0);
   if (!memory.hasHeld(`unready ${id}`, limitMs, nowMs)) return undefined;

@@ -56,7 +56,7 @@ export interface PlacementView {
   leaving?: readonly string[];
   /** Id of a node that needs a copy because the volume is moving there. */
   movePeer?: string;
-  /** Sorts otherwise equal candidates for a new copy, best first. */
+  /** Sorts equally suitable nodes for a new copy of the volume, best first. */
   forNewCopy?: (candidates: readonly Candidate[]) => Candidate[];
 }
 

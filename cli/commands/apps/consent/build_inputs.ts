@@ -88,9 +88,9 @@ export class BuildInputs implements AsyncDisposable {
   }
 
   /**
-   * Returns the build with each input that is already open replaced by a path in a private temporary
-   * directory. For root, the build contexts are bind-mounted at these paths. For other users, they are
-   * copied.
+   * Prepares an image build to read the files and directories that have already been opened. Returns the
+   * build with the path of each such input replaced by a path in a private temporary directory. For root, the
+   * build contexts are bind-mounted at these paths. For other users, they are copied.
    */
   async stage(
     build: ImageBuild,
