@@ -9,7 +9,7 @@ import { slotOfVolume } from "../../runtime/volumes/generated_names.ts";
 export interface Group<T> {
   /** The services or workloads in the group, in the order in which they were given. */
   members: T[];
-  /** Names of the volumes of all members, sorted. */
+  /** Names of the volumes that the group's services or workloads use, sorted. */
   volumes: string[];
 }
 

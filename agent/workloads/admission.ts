@@ -244,7 +244,10 @@ export class AdmissionLedger {
     this.#allocations.set(id, allocation);
   }
 
-  /** Replaces the allocation of a workload. Throws the error that {@linkcode refusal} returns. */
+  /**
+   * Replaces the resources that are reserved for a workload. Throws the error from {@linkcode changeRefusal}
+   * if the node cannot provide them.
+   */
   change(id: string, allocation: Allocation): void {
     const refusal = this.changeRefusal(id, allocation);
     if (refusal !== undefined) throw refusal;

@@ -125,8 +125,8 @@ export class DiskGuard {
   }
 
   /**
-   * Records a reading of the file system's free amount. `workloads` maps the id of every workload to whether
-   * it is active, and so could have used space.
+   * Records a measurement of the file system's free space or free inodes. `workloads` maps the id of every
+   * workload to whether it is active, and so could have used some.
    */
   observe({ free, total }: Level, options: { nowMs: number; workloads: ReadonlyMap<string, boolean> }): void {
     const { nowMs, workloads } = options;

@@ -24,7 +24,7 @@ export interface MemberRecord {
 export interface KeyResponse {
   result: boolean;
   message: string;
-  /** Keys in standard base64. */
+  /** The responding node's gossip keys, in standard base64. */
   keys: string[];
   primaryKey: string;
 }

@@ -5,7 +5,7 @@ import { everyTick } from "../lib/ticks.ts";
  * second would take most of an idle agent's CPU time.
  */
 const SAMPLE_MS = 500;
-/** Maximum number of kept samples; the oldest is dropped for a new one. */
+/** Maximum number of measurements of the event loop's lag that are kept. A new one replaces the oldest. */
 export const MAX_LAG_SAMPLES = 1_200;
 
 /**

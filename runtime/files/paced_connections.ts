@@ -37,7 +37,10 @@ export const MAX_UNREAD_BYTES = 32 << 20;
  * malformed requests. A client that exceeds the rate is slowed down, and loses no request.
  */
 export class PacedConnections {
-  /** The time until which the client has been charged, on the clock of `performance.now`. */
+  /**
+   * Each piece of the client's input and output costs some time. This is when the costs so far will have been
+   * paid off, on the clock of `performance.now`.
+   */
   #chargedUntilMs = -Infinity;
   #unreadBytes = 0;
 

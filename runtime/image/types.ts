@@ -38,7 +38,7 @@ export interface StoredImage extends Pick<Image, "name" | "digest"> {
 
 /** Signature rule for an image. It is satisfied if at least one of the keys has signed the image. */
 export interface SignatureRule {
-  /** Public keys in PEM by name. */
+  /** The public keys whose signatures are accepted, in PEM, by key name. */
   readonly keys: Readonly<Record<string, string>>;
   /** Receives the result of the signature search before the image is used. Throws to refuse the image. */
   judge(result: SignatureResult): void;

@@ -75,7 +75,7 @@ export class FifoWriter implements Disposable {
     this.#closeIfEnded();
   }
 
-  /** Closes this end once all pending data is written. */
+  /** Closes the writing end of the FIFO once all pending data is written. */
   end(): Promise<void> {
     if (this.#closed) return Promise.resolve();
     this.#closed = true;

@@ -80,7 +80,7 @@ export class Image {
   skipsZeros = false;
   readonly #calls: SystemCalls;
 
-  /** `path` changes when the volume's directory is renamed. */
+  /** `path` is the path of the disk image file. It changes when the volume's directory is renamed. */
   constructor(public path: string, calls: SystemCalls, readonly hashing = new Hashing()) {
     this.#calls = calls;
   }

@@ -89,8 +89,8 @@ export class Forwarding {
   }
 
   /**
-   * Removes the rules, including duplicates that were added by restoring a dump of the firewall. Throws
-   * `failed`.
+   * Removes the agent's iptables rules for forwarding, including duplicates that were added by restoring a
+   * dump of the firewall. Throws `failed`.
    */
   async remove(): Promise<void> {
     await this.#commit((await this.#find()).present.map((rule) => `-D ${rule}`));

@@ -823,8 +823,8 @@ export class ContainerNetworks implements Network {
     // rules never sees them disagree.
     await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
-        // A failure is harmless: the remaining rules refer to a missing interface, and the next check
-        // replaces the table.
+        // Only log the failure, because it is harmless. The container's remaining firewall rules refer to an
+        // interface that no longer exists, and the next periodic check replaces the nft table.
         this.#log.warn("isolation rules of a removed container stay until the next check", {
           id,
           error: String(error),

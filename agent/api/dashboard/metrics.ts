@@ -18,7 +18,9 @@ interface History {
   values: Record<typeof FIELDS[number], number[]>;
   /** The minute to which the last entry in `values` belongs, counted since the epoch. */
   minute: number;
-  /** Number of samples that are averaged in the last value. */
+  /**
+   * Number of measurements that were averaged into the last entry of `values`, which is the current minute's.
+   */
   count: number;
 }
 

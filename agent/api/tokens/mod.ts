@@ -81,7 +81,10 @@ export interface NewToken extends Partial<Grants> {
   /** Lifetime of the token, in milliseconds; 0 if it never expires. */
   ttlMs: number;
   createdBy: string;
-  /** Pin of the agents' self-signed certificates, see `pinOf`. */
+  /**
+   * Fingerprint of the public key in the agents' self-signed API certificates, by which the token's user
+   * verifies the server. See `pinOf`.
+   */
   pin: string;
 }
 

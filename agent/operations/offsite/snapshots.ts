@@ -112,7 +112,7 @@ export function clusterTags(
   ];
 }
 
-/** Returns the backups, oldest first. */
+/** Returns the offsite backups that a repository's restic snapshots describe, oldest first. */
 export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
   return snapshots.filter(({ tags }) => tags.includes("cluster")).map((snapshot) => ({
     id: snapshot.id,

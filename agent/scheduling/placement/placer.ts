@@ -92,7 +92,7 @@ export interface PlacerOptions {
 }
 
 export interface PlaceOptions extends LocalStart, OnBehalf {
-  /** Ids of excluded nodes. */
+  /** Ids of the nodes on which the workload must not be placed. */
   exclude?: ReadonlySet<string>;
   /** Id of the target node; by default, any node is allowed. */
   to?: string;

@@ -387,7 +387,7 @@ export class Round {
 }
 
 export interface GroupCapacityOptions {
-  /** The spawn requests of the other workloads in the group. */
+  /** The spawn requests of the other workloads that must run on the same node. */
   companions: readonly VmSpawnRequest[];
   /**
    * Whether the chosen node must have capacity for all workloads that must run together. If false, nodes

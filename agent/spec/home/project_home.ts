@@ -28,7 +28,7 @@ export interface HomeRequest {
   /** Names of the existing services that the request would leave unchanged. */
   kept: readonly string[];
   isJob: boolean;
-  /** The values of `--mount-data`. */
+  /** The user's choices from `--mount-data`: for each named mount, whether it keeps its current source. */
   choices: readonly { service: string; target: string; keeps: boolean }[];
   /** Whether the application exists. */
   isDeployed: boolean;

@@ -7,7 +7,7 @@ import { isDenied, isUnreachable, reasonOf } from "../api.ts";
 const PAUSE_MS = 1_000;
 /** Delay before a call that did not reach the agent is repeated, milliseconds. */
 const RETRY_MS = 3_000;
-/** Timeout of a call, milliseconds. */
+/** Timeout of the dashboard's calls to the agent, in milliseconds. */
 const TIMEOUT_MS = 60_000;
 
 export interface Fetched<T> {

@@ -115,8 +115,8 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
         options: { provider: providerOf(source), ...needsKvm(source) && { accelerator: "kvm" } },
       },
     },
-    // Include the record keys of the files, so that every node can refuse to remove a secret that the
-    // workload uses.
+    // Publish the keys of the cluster records that hold the workload's secrets and files, so that every node
+    // can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
     // To save space, publish at most three of the workload's mounts: one volume, one bind mount and one

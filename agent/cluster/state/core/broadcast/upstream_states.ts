@@ -336,7 +336,7 @@ export class FragmentAssembler {
     return whole(name, [...assembly.workloads.values()], assembly.beacon);
   }
 
-  /** Drops the broadcasts of a removed node. */
+  /** Drops the partly received state broadcasts of a node that was removed. */
   forget(name: string): void {
     this.#assemblies.delete(name);
   }

@@ -248,7 +248,8 @@ export class TemporaryUnavailability {
 function isAboutToServe(state: WorkloadState): boolean {
   const { status, health, restartAtMs, changedAtMs } = state;
   if (status !== "backing-off") return status === "starting" || health === "starting";
-  // A delay of at most `BACKOFF_FIRST_MS` means that this is the first crash. Clock skew cannot distort the
-  // delay, because both times come from the instance's node.
+  // The instance is waiting to be restarted. Expect it to serve soon only after its first crash, which shows
+  // in a restart delay of at most `BACKOFF_FIRST_MS`. Both times come from the instance's node, so clock skew
+  // does not matter.
   return !hasReason(state, "stopped-on-request") && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
 }
