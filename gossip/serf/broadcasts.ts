@@ -27,11 +27,11 @@ const SUBJECT_SENDS = 2;
  */
 export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
 /**
- * Number of members by which the cluster may exceed {@linkcode MAX_SENT_TO_ALL} while a sender still sends
- * each message directly to all members.
+ * Safety margin for nodes that disagree on the cluster's size, in members.
  *
- * A receiver gossips a message less if it assumes that all members got it directly. Nodes can disagree
- * slightly on the cluster's size, and the margin keeps that assumption true anyway.
+ * Up to {@linkcode MAX_SENT_TO_ALL} members, a receiver assumes that every member got a message directly from
+ * the sender, and gossips it less. A sender keeps sending directly up to that size plus this margin, so the
+ * assumption holds even if the sender counts a few more members.
  */
 const COUNT_MARGIN = 8;
 /**

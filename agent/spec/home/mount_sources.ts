@@ -63,8 +63,8 @@ export function sourceKey({ type, source, subpath }: Mount): string {
 }
 
 /**
- * Whether a volume was created for a directory or file of the application, judging by its name. Anonymous
- * volumes have the same prefix, but contain two consecutive dots.
+ * Whether a volume was created for a bind-mounted directory or file of the application. The names of such
+ * volumes begin with `APPLICATION.`. So do the names of anonymous volumes, but these contain two dots in a row.
  */
 export function isDirectoryVolume(volume: string, application: string): boolean {
   return volume.startsWith(`${application}.`) && !volume.includes("..");

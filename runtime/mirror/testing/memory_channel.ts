@@ -6,7 +6,7 @@ import type { Channel, Slice } from "../resync/transfer.ts";
 import type { Stamp } from "../stamp.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
-/** Interval between retries for an unreachable or frozen copy, in milliseconds. */
+/** How often a request is retried while the simulated copy of a volume does not respond, in milliseconds. */
 export const RETRY_MS = 50;
 
 /** The simulated connections from a volume's primary to the NBD exports of its mirrors. */

@@ -111,7 +111,8 @@ export const TaskDeleteSchema: GenMessage<TaskDelete> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 2);
 
 /**
- * Topic /tasks/exit; id equals container_id when it was the init process.
+ * The event that containerd publishes under the topic /tasks/exit when a process has exited. `id` equals
+ * `container_id` if that was the container's init process.
  *
  * @generated from message containerd.events.TaskExit
  */
@@ -346,7 +347,7 @@ export const ContainerUpdateSchema: GenMessage<ContainerUpdate> = /*@__PURE__*/
   messageDesc(file_containerd_events_events, 10);
 
 /**
- * Topic /containers/delete.
+ * The event that containerd publishes under the topic /containers/delete when a container has been deleted.
  *
  * @generated from message containerd.events.ContainerDelete
  */

@@ -92,7 +92,7 @@ export type Webhook = Message<"hypercore.v1.Webhook"> & {
   url: string;
 
   /**
-   * How long a failure or recovery must last before it is reported.
+   * How long a failure or recovery must last before it is reported to the webhook.
    *
    * @generated from field: uint32 after_seconds = 2;
    */
@@ -136,7 +136,7 @@ export type WebhookStatus = Message<"hypercore.v1.WebhookStatus"> & {
   sender: string;
 
   /**
-   * Why the latest message was not delivered; empty if it was delivered.
+   * Why the latest alert could not be delivered to the webhook; empty if it was delivered.
    *
    * @generated from field: string problem = 3;
    */

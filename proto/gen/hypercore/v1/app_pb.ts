@@ -200,7 +200,8 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   copyId: string;
 
   /**
-   * The volumes that the MarkOutdated call has marked as outdated. Maps volume names to volume ids.
+   * The volumes whose data is out of date, as recorded by the MarkOutdated call. Maps volume names to volume
+   * ids.
    *
    * @generated from field: map<string, string> outdated = 9;
    */
@@ -220,8 +221,9 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   isFromDocker: boolean;
 
   /**
-   * The values that replace parts of this record once a deployment has finished filling its volumes with
-   * initial data. Set only while that deployment is being stored.
+   * The application's next record of host directories and mounts, which replaces parts of this record once a
+   * deployment has finished filling its volumes with initial data. Set only while that deployment is being
+   * stored.
    *
    * @generated from field: hypercore.v1.PendingFolders pending = 71;
    */
@@ -275,7 +277,7 @@ export const AppFoldersSchema: GenMessage<AppFolders> = /*@__PURE__*/
  */
 export type PendingFolders = Message<"hypercore.v1.PendingFolders"> & {
   /**
-   * Key of the revision.
+   * Record key of the application's revision with which `folders` takes effect.
    *
    * @generated from field: string revision = 1;
    */
@@ -362,8 +364,8 @@ export type UpdatedImage = Message<"hypercore.v1.UpdatedImage"> & {
   service: string;
 
   /**
-   * `deployed` is the image in the service's Compose file, and `present` is the image that Update has set
-   * instead.
+   * The image that the service's Compose file names. The next field, `present`, is the image with which the
+   * `Update` call has replaced it.
    *
    * @generated from field: string deployed = 2;
    */
@@ -451,7 +453,8 @@ export const ReservePathsResponseSchema: GenMessage<ReservePathsResponse> = /*@_
   messageDesc(file_hypercore_v1_app, 8);
 
 /**
- * Each grant is "app:NAME:docker-socket" or "app:NAME:share:ADDRESS".
+ * Adds and removes permissions (grants) of applications. Each grant is "app:NAME:docker-socket" or
+ * "app:NAME:share:ADDRESS".
  *
  * @generated from message hypercore.v1.ChangeGrantsRequest
  */
@@ -523,8 +526,8 @@ export type TranslatedRoutes = Message<"hypercore.v1.TranslatedRoutes"> & {
   services: TranslatedService[];
 
   /**
-   * Names of the applications and standalone workloads in the caller's scope that have a domain or URL, and so
-   * keep a service from publishing port 80 or 443.
+   * Names of the applications in the API client's scope that have a domain or URL, and so prevent a service
+   * from publishing port 80 or 443. The next field lists such standalone workloads.
    *
    * @generated from field: repeated string applications = 2;
    */
@@ -984,7 +987,7 @@ export type Dependency = Message<"hypercore.v1.Dependency"> & {
   service: string;
 
   /**
-   * "started", "healthy" or "completed".
+   * The state that the dependency must reach: "started", "healthy" or "completed".
    *
    * @generated from field: string condition = 2;
    */
@@ -1110,8 +1113,9 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   copies: number;
 
   /**
-   * Deploys nothing, but converts the volumes in use to disk images if the deployment will give them mirrors
-   * or snapshots. A client that must stop services before it deploys calls this first, while they still run.
+   * If true, nothing is deployed. The call only converts volumes to disk images, if they are in use and the
+   * deployment will give them mirrors or snapshots. A client that must stop services before it deploys makes
+   * this call first, while the services still run.
    *
    * @generated from field: bool only_converts = 12;
    */
@@ -1210,8 +1214,8 @@ export const ProtectionSchema: GenMessage<Protection> = /*@__PURE__*/
  */
 export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
   /**
-   * Host ports that are still in use on the called node, but will be free at the deployment. A dry run does
-   * not try to open these ports.
+   * Host ports that are still in use on the called node, but will be free by the time of the real deployment.
+   * A dry run does not try to open these ports.
    *
    * @generated from field: repeated uint32 ports = 1;
    */
@@ -1369,7 +1373,7 @@ export type ChangeSourcesRequest = Message<"hypercore.v1.ChangeSourcesRequest"> 
   changes: SourceChange[];
 
   /**
-   * Contents of the ContentFile messages in `changes`.
+   * The file data to which the `copy` fields in `changes` refer.
    *
    * @generated from field: repeated hypercore.v1.Content contents = 3;
    */
@@ -1677,7 +1681,8 @@ export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & 
   imageRef: string;
 
   /**
-   * Downloads nothing now, but makes the next deployment ask the registry.
+   * If true, the image is not downloaded now. Instead, the application's next deployment asks the registry
+   * for the tag's current version.
    *
    * @generated from field: bool deferred = 3;
    */
@@ -1809,7 +1814,8 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
   atMs: bigint;
 
   /**
-   * Names of the volumes, and of the nodes that store their backups.
+   * Names of the volumes in the restore point. The next field has the names of the nodes that store their
+   * backups.
    *
    * @generated from field: repeated string volumes = 2;
    */
@@ -2720,7 +2726,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   createdBy: string;
 
   /**
-   * Such as "deploy" or "rollback to 3".
+   * What created the revision, such as "deploy" or "rollback to 3".
    *
    * @generated from field: string cause = 5;
    */
@@ -2822,8 +2828,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   opensWith: string;
 
   /**
-   * Data that new replicas inherit from earlier replicas although the mounts name different paths, as after a
-   * directory was renamed.
+   * Pairs of a service in this revision and an earlier service that wrote to the same files. The new replicas
+   * inherit that data even if their mounts name a different path, as after a directory was renamed.
    *
    * @generated from field: repeated hypercore.v1.SharedData shared_data = 60;
    */
@@ -2859,7 +2865,8 @@ export type SharedData = Message<"hypercore.v1.SharedData"> & {
   service: string;
 
   /**
-   * Name of the service that was writing to the same files when this revision was deployed.
+   * Name of the other service, which was already writing to the same files as `service` when this revision
+   * was deployed.
    *
    * @generated from field: string earlier_service = 2;
    */
@@ -3201,7 +3208,7 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
   imageRef: string;
 
   /**
-   * Digest of the image version that was last pulled. The next field says when.
+   * Digest of the version of `image_ref` that was last pulled.
    *
    * @generated from field: string digest = 2;
    */

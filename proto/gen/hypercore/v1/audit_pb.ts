@@ -55,14 +55,14 @@ export type ReadAuditResponse = Message<"hypercore.v1.ReadAuditResponse"> & {
   entries: AuditEntry[];
 
   /**
-   * Nodes whose entries are missing, with the reason.
+   * Nodes whose audit log entries are missing from this response, each with the reason.
    *
    * @generated from field: map<string, string> missing = 2;
    */
   missing: { [key: string]: string };
 
   /**
-   * Whether there are older entries beyond the limit.
+   * Whether older audit log entries exist that the request's `limit` has cut off.
    *
    * @generated from field: bool truncated = 3;
    */
@@ -116,7 +116,8 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   from: string;
 
   /**
-   * Method or HTTP path; "token" for refused tokens; "audit/trim" for the removal of entries from a full log.
+   * The API method or HTTP path that was called. The value is "token" if an API token was refused, and
+   * "audit/trim" if entries were removed from a full audit log.
    *
    * @generated from field: string call = 6;
    */
@@ -135,7 +136,7 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   result: string;
 
   /**
-   * Number of identical calls that this entry stands for.
+   * Number of identical API calls that this audit log entry stands for.
    *
    * @generated from field: uint32 count = 9;
    */

@@ -17,14 +17,15 @@ export const file_hypercore_v1_backup_files: GenFile = /*@__PURE__*/
  */
 export type BackupFilesRequest = Message<"hypercore.v1.BackupFilesRequest"> & {
   /**
-   * A workload or service, or the name or id of a volume.
+   * Whose backup to read: a workload or service, or the name or id of a volume.
    *
    * @generated from field: string source = 1;
    */
   source: string;
 
   /**
-   * Absolute path in the source. Symbolic links are not followed.
+   * Absolute path of the file or directory within the workload or volume that `source` names. Symbolic links
+   * are not followed.
    *
    * @generated from field: string path = 2;
    */
@@ -38,14 +39,15 @@ export type BackupFilesRequest = Message<"hypercore.v1.BackupFilesRequest"> & {
   atMs: bigint;
 
   /**
-   * Reads an offsite backup, also if nodes have backups of the volume.
+   * Whether to read from an offsite backup, even if nodes have backups of the volume.
    *
    * @generated from field: bool offsite = 4;
    */
   offsite: boolean;
 
   /**
-   * For Read: name of the file or directory in the archive; the last component of the path by default.
+   * Used only by the `Read` call: the name that the file or directory gets in the returned archive. The
+   * default is the last component of the path.
    *
    * @generated from field: string name = 5;
    */

@@ -193,7 +193,7 @@ export type BackupCatalog = Message<"hypercore.v1.BackupCatalog"> & {
   backups: Backup[];
 
   /**
-   * Time of the last removal of unused data.
+   * When data that no backup uses was last pruned from the repository.
    *
    * @generated from field: int64 pruned_at_ms = 3;
    */
@@ -572,7 +572,7 @@ export type RepositoryFile = Message<"hypercore.v1.RepositoryFile"> & {
   type: string;
 
   /**
-   * 64 hexadecimal digits; empty for "config".
+   * Name of the file in the restic repository: 64 hexadecimal digits, or empty if the type is "config".
    *
    * @generated from field: string name = 2;
    */
@@ -894,7 +894,7 @@ export type BackupDamage = Message<"hypercore.v1.BackupDamage"> & {
   foundAtMs: bigint;
 
   /**
-   * Why the last check or repair failed; empty if it succeeded.
+   * Why the last integrity check or repair of the backups failed. Empty if it succeeded.
    *
    * @generated from field: string problem = 4;
    */
@@ -956,7 +956,7 @@ export const BackupService: GenService<{
  */
 export const RepositoryService: GenService<{
   /**
-   * Returns the catalogs of the callee's repositories.
+   * Returns the catalog (the list of complete backups) of each backup repository on the called node.
    *
    * @generated from rpc hypercore.v1.RepositoryService.ListCatalogs
    */
@@ -1021,7 +1021,7 @@ export const RepositoryService: GenService<{
     output: typeof RemoveFileResponseSchema;
   },
   /**
-   * Makes the callee's repository an exact copy of another node's repository.
+   * Makes a backup repository on the called node an exact copy of the repository on another node.
    *
    * @generated from rpc hypercore.v1.RepositoryService.Mirror
    */

@@ -24,7 +24,8 @@ export type AttestRequest = Message<"hypercore.v1.AttestRequest"> & {
   node: string;
 
   /**
-   * NODE_IDENTITY, STATE_HASH or WORKLOAD; by default WORKLOAD if one is given, else NODE_IDENTITY.
+   * What the node should attest: NODE_IDENTITY, STATE_HASH or WORKLOAD. The default is WORKLOAD if `workload`
+   * is set, and NODE_IDENTITY otherwise.
    *
    * @generated from field: string type = 2;
    */
@@ -193,7 +194,8 @@ export type BeaconView = Message<"hypercore.v1.BeaconView"> & {
   verified: boolean;
 
   /**
-   * Latency, jitter and packet loss between the called node and this beacon's node; absent if unknown.
+   * Latency between the called node and the node that this entry describes. The next two fields have the
+   * jitter and packet loss. Absent if unknown.
    *
    * @generated from field: optional double latency_ms = 5;
    */

@@ -49,14 +49,15 @@ export const FindBlobsRequestSchema: GenMessage<FindBlobsRequest> = /*@__PURE__*
  */
 export type FindBlobsResponse = Message<"hypercore.v1.FindBlobsResponse"> & {
   /**
-   * Digests of the requested blobs that the callee has in full.
+   * Digests of the requested blobs that the called node has in full.
    *
    * @generated from field: repeated string digests = 1;
    */
   digests: string[];
 
   /**
-   * Ids of nodes that have started to download the image before the caller, the best source first.
+   * Ids of nodes that started to download the image before the calling node did, and can therefore serve as
+   * its sources. The best source comes first.
    *
    * @generated from field: repeated string nodes = 2;
    */

@@ -74,7 +74,7 @@ export const ListCertificatesRequestSchema: GenMessage<ListCertificatesRequest> 
  */
 export type ListCertificatesResponse = Message<"hypercore.v1.ListCertificatesResponse"> & {
   /**
-   * Ordered by name.
+   * The certificate status of each domain, ordered by name.
    *
    * @generated from field: repeated hypercore.v1.DomainStatus domains = 1;
    */
@@ -203,7 +203,7 @@ export const ReplaceAccountKeyRequestSchema: GenMessage<ReplaceAccountKeyRequest
  */
 export type ReplaceAccountKeyResponse = Message<"hypercore.v1.ReplaceAccountKeyResponse"> & {
   /**
-   * URL of the account.
+   * URL of the cluster's ACME account at the certificate authority.
    *
    * @generated from field: string account = 1;
    */
@@ -374,7 +374,7 @@ export const CertificateOrderRecordSchema: GenMessage<CertificateOrderRecord> = 
  */
 export type AcmeAccountRecord = Message<"hypercore.v1.AcmeAccountRecord"> & {
   /**
-   * URL of the authority's directory.
+   * Directory URL of the ACME certificate authority.
    *
    * @generated from field: string directory = 1;
    */

@@ -52,7 +52,7 @@ export type Member = Message<"hypercore.v1.Member"> & {
   address: string;
 
   /**
-   * "alive", "leaving", "left" or "failed".
+   * The member's gossip status: "alive", "leaving", "left" or "failed".
    *
    * @generated from field: string status = 4;
    */
@@ -86,7 +86,7 @@ export type Member = Message<"hypercore.v1.Member"> & {
   workloads: number;
 
   /**
-   * Round-trip time, estimated from coordinates; absent if unknown.
+   * Round-trip time to the member, estimated from Serf's network coordinates. Absent if unknown.
    *
    * @generated from field: optional double rtt_ms = 10;
    */
@@ -839,7 +839,8 @@ export const UnconfirmedSchema: GenMessage<Unconfirmed> = /*@__PURE__*/
  */
 export type ReviewRequest = Message<"hypercore.v1.ReviewRequest"> & {
   /**
-   * Name or id of a revoked node; empty for all.
+   * Name or id of the revoked node whose records to review. If empty, the records of all revoked nodes are
+   * reviewed.
    *
    * @generated from field: string node = 1;
    */
@@ -1105,7 +1106,8 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   id: string;
 
   /**
-   * "waiting", "placing", "started", "stopping", "moved" or "failed"; "stopped" for the replica of a global service.
+   * The step that the workload's move has reached: "waiting", "placing", "started", "stopping", "moved" or
+   * "failed". It is "stopped" for the replica of a global service.
    *
    * @generated from field: string step = 2;
    */
@@ -1117,7 +1119,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   node: string;
 
   /**
-   * Reason of a wait or failure.
+   * Why the workload is waiting to move, or why its move has failed.
    *
    * @generated from field: string detail = 4;
    */
@@ -1163,7 +1165,8 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
    */
   event: {
     /**
-     * "joined", "left", "failed", "reaped", "updated" or "shutting down".
+     * A change in the node's cluster membership: "joined", "left", "failed", "reaped", "updated" or "shutting
+     * down".
      *
      * @generated from field: string member = 3;
      */

@@ -142,7 +142,8 @@ export type ProbeResult = Message<"hypercore.v1.ProbeResult"> & {
   hasPassed: boolean;
 
   /**
-   * If `need` is "resolver" or "outside": the addresses that were tried.
+   * The addresses that were probed. Set only for the probes of the DNS resolver and of outside hosts, whose
+   * `need` is "resolver" or "outside".
    *
    * @generated from field: repeated string hosts = 6;
    */
@@ -290,7 +291,7 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   tool: string;
 
   /**
-   * "ip", "ip6" or "inet".
+   * Address family of the firewall chain: "ip", "ip6" or "inet".
    *
    * @generated from field: string family = 8;
    */
@@ -312,7 +313,8 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   hook: string;
 
   /**
-   * What loads the chain at boot: "ufw", "firewalld" or "nftables.conf"; empty if that is unknown.
+   * The tool that loads the firewall chain at boot: "ufw", "firewalld" or "nftables.conf". Empty if that is
+   * unknown.
    *
    * @generated from field: string manager = 12;
    */

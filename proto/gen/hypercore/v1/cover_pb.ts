@@ -62,7 +62,7 @@ export const IdentifiedPathSchema: GenMessage<IdentifiedPath> = /*@__PURE__*/
  */
 export type FindWritersResponse = Message<"hypercore.v1.FindWritersResponse"> & {
   /**
-   * One for each path, in the order of the request.
+   * For each path in the request, in the same order: whether workloads may have written to it.
    *
    * @generated from field: repeated hypercore.v1.PathWriters writers = 1;
    */

@@ -52,7 +52,7 @@ export type CreateLoginResponse = Message<"hypercore.v1.CreateLoginResponse"> & 
   code: string;
 
   /**
-   * Port of the agent's HTTP API, and whether it uses TLS.
+   * Port of the agent's HTTP API.
    *
    * @generated from field: uint32 port = 2;
    */
@@ -286,7 +286,7 @@ export const WorkloadMetricsSchema: GenMessage<WorkloadMetrics> = /*@__PURE__*/
  */
 export type ReadHistoryRequest = Message<"hypercore.v1.ReadHistoryRequest"> & {
   /**
-   * Ids of workloads and nodes.
+   * Ids of the workloads and nodes whose load history is requested.
    *
    * @generated from field: repeated string ids = 1;
    */
@@ -383,7 +383,7 @@ export type NodeView = Message<"hypercore.v1.NodeView"> & {
   address: string;
 
   /**
-   * "live", "stale" (its heartbeats are missing), "failed" or "left".
+   * The node's status: "live", "stale" (its heartbeats are missing), "failed" or "left".
    *
    * @generated from field: string status = 4;
    */
@@ -507,7 +507,7 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
   startedAtMs: bigint;
 
   /**
-   * For a replica: the application, service and slot that it belongs to.
+   * For a replica: the application that it belongs to.
    *
    * @generated from field: string application = 12;
    */
@@ -587,7 +587,7 @@ export const DashboardService: GenService<{
  */
 export const MetricsService: GenService<{
   /**
-   * Returns averages over the last few seconds.
+   * Returns the load of the node and its workloads, averaged over the last few seconds.
    *
    * @generated from rpc hypercore.v1.MetricsService.Read
    */
@@ -597,7 +597,7 @@ export const MetricsService: GenService<{
     output: typeof NodeMetricsSchema;
   },
   /**
-   * Returns the per-minute averages that the callee has measured.
+   * Returns the called node's measurements of its own load and that of its workloads, as averages per minute.
    *
    * @generated from rpc hypercore.v1.MetricsService.ReadHistory
    */

@@ -139,7 +139,8 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   failure: string;
 
   /**
-   * What the cluster did, or is doing: `The cluster started "web" on n1.`
+   * A sentence about how the cluster has reacted to the failure, or is reacting, such as `The cluster started
+   * "web" on n1.`
    *
    * @generated from field: string response = 9;
    */
@@ -183,7 +184,7 @@ export const IncidentSchema: GenMessage<Incident> = /*@__PURE__*/
  */
 export type Downtime = Message<"hypercore.v1.Downtime"> & {
   /**
-   * The services that were down for the time given in `text`, or the name of a standalone workload.
+   * Names of the services that were down, or the name of a standalone workload. `text` says for how long.
    *
    * @generated from field: repeated string services = 1;
    */
@@ -301,7 +302,8 @@ export const FillGapsRequestSchema: GenMessage<FillGapsRequest> = /*@__PURE__*/
  */
 export type FillGapsResponse = Message<"hypercore.v1.FillGapsResponse"> & {
   /**
-   * How well the callee could observe the cluster in each period. Only in the first response.
+   * How much of the cluster the responding node could observe in each period of its history. Set only in the
+   * first response of the stream.
    *
    * @generated from field: repeated hypercore.v1.Period coverage = 1;
    */
@@ -663,7 +665,8 @@ export const HistoryService: GenService<{
  */
 export const HistoryPeerService: GenService<{
   /**
-   * Returns the callee's history for the periods in which the caller was down or had no majority.
+   * Returns the called node's events and incidents from the periods in which the calling node was down or had
+   * no majority.
    *
    * @generated from rpc hypercore.v1.HistoryPeerService.FillGaps
    */

@@ -131,8 +131,8 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   node: string;
 
   /**
-   * When root last asked for this node to be the home node, by the node's clock; milliseconds since the
-   * epoch.
+   * When the root user last asked to make this node the application's home node, in milliseconds since the
+   * epoch by this node's clock.
    *
    * @generated from field: double asked_at_ms = 2;
    */
@@ -246,7 +246,7 @@ export const FailbackRecordSchema: GenMessage<FailbackRecord> = /*@__PURE__*/
  */
 export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
   /**
-   * Absolute path without symbolic links.
+   * Absolute path of the managed directory, without symbolic links.
    *
    * @generated from field: string path = 1;
    */
@@ -597,7 +597,7 @@ export const HomeService: GenService<{
     output: typeof SendUnusedResponseSchema;
   },
   /**
-   * Makes the callee, which has in-sync copies of mirrored volumes, take these volumes over from their
+   * Makes the called node, which has in-sync copies of mirrored volumes, take these volumes over from their
    * unreachable primary node. Either all volumes are taken over or none. Version 0.4.0 lacks this call.
    *
    * @generated from rpc hypercore.v1.HomeService.TakeOverUnused

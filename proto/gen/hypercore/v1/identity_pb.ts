@@ -55,7 +55,7 @@ export type Identity = Message<"hypercore.v1.Identity"> & {
   nodeId: string;
 
   /**
-   * Current key, 32 bytes.
+   * The node's current public key, 32 bytes.
    *
    * @generated from field: bytes public_key = 3;
    */
@@ -92,7 +92,7 @@ export const IdentityService: GenService<{
     output: typeof IdentitySchema;
   },
   /**
-   * Replaces the key. The old key signs the new one, and the id does not change.
+   * Replaces this node's identity key. The old key signs the new one, and the node id does not change.
    *
    * @generated from rpc hypercore.v1.IdentityService.Rotate
    */

@@ -361,7 +361,7 @@ export type Image = Message<"hypercore.v1.Image"> & {
   createdAtMs: bigint;
 
   /**
-   * For example "linux/amd64".
+   * Operating system and CPU architecture of the image, such as "linux/amd64".
    *
    * @generated from field: string platform = 5;
    */

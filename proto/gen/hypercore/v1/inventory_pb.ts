@@ -28,7 +28,7 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   isDeployed: boolean;
 
   /**
-   * Ordered by name, then by the time of creation.
+   * The application's volumes, ordered by name, then by the time of creation.
    *
    * @generated from field: repeated hypercore.v1.InventoryVolume volumes = 2;
    */
@@ -267,7 +267,7 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   node?: InventoryNode | undefined;
 
   /**
-   * The other nodes that have a copy.
+   * The nodes that have a mirror of the volume.
    *
    * @generated from field: repeated hypercore.v1.InventoryNode mirror_nodes = 6;
    */
@@ -456,7 +456,7 @@ export const InventoryScheduleSchema: GenMessage<InventorySchedule> = /*@__PURE_
  */
 export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
   /**
-   * Names of volumes.
+   * Names of the volumes that the application has used, but that cannot be attributed to it by their names.
    *
    * @generated from field: repeated string volumes = 1;
    */

@@ -36,7 +36,7 @@ export type RecreateVolumeRequest = Message<"hypercore.v1.RecreateVolumeRequest"
   atMs: bigint;
 
   /**
-   * Whether the data comes from the offsite target.
+   * Whether the volume is recreated from an offsite backup, rather than from a backup on a node.
    *
    * @generated from field: bool is_offsite = 4;
    */
@@ -119,8 +119,8 @@ export const JointOrderSchema: GenMessage<JointOrder> = /*@__PURE__*/
  */
 export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   /**
-   * The callee's volumes to back up. Maps each volume's name to the number of nodes that should store its
-   * backups. If the number is zero, the volume keeps its previous number.
+   * The volumes that the called node is to back up. Maps each volume's name to the number of nodes that
+   * should store its backups. If the number is zero, the volume keeps its previous number.
    *
    * @generated from field: map<string, uint32> copies = 1;
    */
@@ -187,15 +187,15 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
   holders: { [key: string]: string };
 
   /**
-   * Whether the data comes from the offsite target.
+   * Whether the volumes are restored from an offsite backup, rather than from backups on nodes.
    *
    * @generated from field: bool is_offsite = 4;
    */
   isOffsite: boolean;
 
   /**
-   * Whether the callee skips waiting for the workloads to become healthy. Set if some services stay stopped,
-   * because the others may not become healthy without them.
+   * If true, the node that restores the volumes does not wait for their workloads to become healthy. Set if
+   * some services stay stopped, because the other services may not become healthy without them.
    *
    * @generated from field: bool skips_health = 5;
    */
@@ -273,7 +273,8 @@ export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
  */
 export type JointReport = Message<"hypercore.v1.JointReport"> & {
   /**
-   * Whether this node has finished its part of the task, so that this is its last report.
+   * Whether the reporting node has finished its part of the multi-node backup or restore, so that this is its
+   * last report.
    *
    * @generated from field: bool is_last = 1;
    */
@@ -300,7 +301,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * Used only in a backup, with two meanings. Before the backup, the node lists the timestamps of its volumes
+   * Timestamps of backups; unused in a restore. Before a backup, the node lists the timestamps of its volumes
    * that lie in the future by its own clock. After the backup, it lists the times at which all of its volumes
    * have a backup.
    *
@@ -324,8 +325,8 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   keptAs: { [key: string]: string };
 
   /**
-   * In a restore: why workloads do not serve afterwards, or have no backup of the restored data. In a backup:
-   * data that may be missing.
+   * Problems to report. In a restore, they say why workloads are not serving afterwards, or why the restored
+   * data has no backup. In a backup, they name data that the backup may lack.
    *
    * @generated from field: repeated string problems = 8;
    */

@@ -17,7 +17,7 @@ export const file_hypercore_v1_log: GenFile = /*@__PURE__*/
  */
 export type ReadLogsRequest = Message<"hypercore.v1.ReadLogsRequest"> & {
   /**
-   * Each is APP, APP/SERVICE, APP/SERVICE.N, or the id or name of a workload.
+   * Whose logs to read. Each name is APP, APP/SERVICE, APP/SERVICE.N, or the id or name of a workload.
    *
    * @generated from field: repeated string names = 1;
    */
@@ -76,7 +76,8 @@ export type LogResumption = Message<"hypercore.v1.LogResumption"> & {
   followingMs: bigint;
 
   /**
-   * The last LogLines.position for each LogLines.workload_id.
+   * Where to resume each log. Maps a workload's id to the last LogLines.position that the client has received
+   * for that workload.
    *
    * @generated from field: map<string, string> positions = 2;
    */
@@ -136,7 +137,8 @@ export const ReadLogsResponseSchema: GenMessage<ReadLogsResponse> = /*@__PURE__*
  */
 export type LogsStart = Message<"hypercore.v1.LogsStart"> & {
   /**
-   * Sorted values of LogLines.name that are known so far.
+   * Names of the replicas or workloads whose logs were requested, as far as they are known so far. Sorted,
+   * and in the format of LogLines.name.
    *
    * @generated from field: repeated string names = 1;
    */
@@ -198,7 +200,8 @@ export type LogLines = Message<"hypercore.v1.LogLines"> & {
   data: Uint8Array;
 
   /**
-   * Time of all these lines by their node's clock, milliseconds since the epoch. It can be up to two seconds late.
+   * When the log lines in this message were written, in milliseconds since the epoch by their node's clock.
+   * The value can be up to two seconds later than the actual time.
    *
    * @generated from field: int64 written_ms = 5;
    */
@@ -256,7 +259,7 @@ export const MissingLogsSchema: GenMessage<MissingLogs> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 5);
 
 /**
- * All existing lines have been sent.
+ * Tells the client that all existing log lines have been sent.
  *
  * @generated from message hypercore.v1.LogsFollowing
  */
@@ -278,7 +281,7 @@ export const LogsFollowingSchema: GenMessage<LogsFollowing> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 6);
 
 /**
- * Selects the logs that match any of the fields.
+ * Requests the container logs that belong to any of these applications or workloads.
  *
  * @generated from message hypercore.v1.ListLogsRequest
  */

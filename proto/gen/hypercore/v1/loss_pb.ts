@@ -186,7 +186,7 @@ export const AnswerSchema: GenMessage<Answer> = /*@__PURE__*/
  */
 export type Finding = Message<"hypercore.v1.Finding"> & {
   /**
-   * "ok", "warning" or "critical".
+   * Severity of this result of `hypercore check`: "ok", "warning" or "critical".
    *
    * @generated from field: string status = 1;
    */
@@ -709,7 +709,7 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
   paths: string[];
 
   /**
-   * Whether the callee starts a test container.
+   * Whether the called node should start a test container, to check that it can run containers.
    *
    * @generated from field: bool tries_container = 20;
    */
@@ -975,13 +975,13 @@ export const DeletedSpaceSchema: GenMessage<DeletedSpace> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 24);
 
 /**
- * How much is used of something that can run out.
+ * The current usage and the maximum of a limited resource, such as vCPUs.
  *
  * @generated from message hypercore.v1.LimitUse
  */
 export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
   /**
-   * What is counted, such as "vCPUs".
+   * Name of the limited resource, such as "vCPUs".
    *
    * @generated from field: string name = 1;
    */
@@ -1143,7 +1143,7 @@ export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE_
  */
 export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
   /**
-   * Id of the moved workload, and of the node that it came from.
+   * Id of the moved workload. The next field is the id of the node that the workload came from.
    *
    * @generated from field: string id = 1;
    */
@@ -1395,7 +1395,7 @@ export const LossPeerService: GenService<{
     output: typeof EndMoveResponseSchema;
   },
   /**
-   * Describes the callee's copies of mirrored volumes.
+   * Describes the called node's copies of mirrored volumes.
    *
    * @generated from rpc hypercore.v1.LossPeerService.ListCopies
    */

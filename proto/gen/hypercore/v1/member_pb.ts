@@ -133,7 +133,8 @@ export type SubnetRequest = Message<"hypercore.v1.SubnetRequest"> & {
   prefix: number;
 
   /**
-   * IPv4 networks to which the node has routes. The subnet must not overlap them.
+   * IPv4 networks to which the joining node has routes. The subnet that is allocated to that node must not
+   * overlap them.
    *
    * @generated from field: repeated string routes = 3;
    */
@@ -258,7 +259,7 @@ export type CallBack = Message<"hypercore.v1.CallBack"> & {
   host: string;
 
   /**
-   * Ports to check. If several have the same purpose, only the first is used.
+   * The joining node's ports that must be checked. If several have the same purpose, only the first is used.
    *
    * @generated from field: repeated hypercore.v1.CallBack.Port ports = 2;
    */
@@ -424,7 +425,7 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
   callBack?: CallBack | undefined;
 
   /**
-   * IP address and port to which the node has connected, as host:port.
+   * The member's IP address and port to which the joining node has connected, as host:port.
    *
    * @generated from field: string dialed = 21;
    */
@@ -516,7 +517,8 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   closedPorts: CallBack_Purpose[];
 
   /**
-   * IP address from which the request came. Set only if the member has checked the node's ports.
+   * IP address from which the join request came. Set only if the responding member has tested whether the
+   * joining node's ports are reachable.
    *
    * @generated from field: string seen_host = 22;
    */

@@ -308,8 +308,8 @@ export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
   copyId: string;
 
   /**
-   * Whether the callee first deletes unused images until needed_bytes are available to the copy. That can
-   * take minutes.
+   * Whether the called node first deletes unused images until it has needed_bytes free for the volume copy.
+   * That can take minutes.
    *
    * @generated from field: bool reclaims = 3;
    */
@@ -328,7 +328,7 @@ export const ProbeCopyRequestSchema: GenMessage<ProbeCopyRequest> = /*@__PURE__*
  */
 export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   /**
-   * Why the callee cannot store a copy; empty if it can.
+   * Why the called node cannot store a copy of the volume; empty if it can.
    *
    * @generated from field: string refusal = 1;
    */
@@ -532,7 +532,8 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
   count: number;
 
   /**
-   * Numbers of individual blocks to checksum, as an alternative to a range. `count` is then zero.
+   * Indexes of the individual disk blocks whose checksums are requested. This is an alternative to the range
+   * given by `first` and `count`, and `count` is then zero.
    *
    * @generated from field: repeated uint32 blocks = 4;
    */
@@ -791,8 +792,8 @@ export const CopyService: GenService<{
     output: typeof ProbeCopyResponseSchema;
   },
   /**
-   * Waits until the given volumes, of which the callee is the primary, have all copies in sync, or cannot get
-   * them at present.
+   * Waits until all copies of the given volumes are in sync, or cannot be brought in sync at present. The
+   * called node must be the volumes' primary.
    *
    * @generated from rpc hypercore.v1.CopyService.AwaitSync
    */
@@ -896,8 +897,8 @@ export const CopyService: GenService<{
     output: typeof JudgeResponseSchema;
   },
   /**
-   * Asks the callee to take over those volumes of a faulty primary of which it has in-sync copies. Sent by
-   * the witness, the third node that has found the primary to be at fault.
+   * Asks the called node to take over volumes from a faulty primary node. It takes those volumes of which it
+   * has an in-sync copy. Sent by the witness, a third node that has found the primary to be at fault.
    *
    * @generated from rpc hypercore.v1.CopyService.Relieve
    */

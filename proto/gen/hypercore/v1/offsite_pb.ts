@@ -276,7 +276,7 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
   isLate: boolean;
 
   /**
-   * Times of all backups in the target, oldest first.
+   * Times of all backups in the offsite repository, oldest first.
    *
    * @generated from field: repeated int64 backups_at_ms = 8;
    */
@@ -472,7 +472,8 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
   target?: OffsiteTarget | undefined;
 
   /**
-   * Recovers the newest backup at or before this time; zero for the newest of all.
+   * The newest offsite backup made at or before this time is recovered. If zero, the newest of all backups is
+   * recovered.
    *
    * @generated from field: int64 at_ms = 2;
    */
@@ -530,21 +531,21 @@ export const RecoverEventSchema: GenMessage<RecoverEvent> = /*@__PURE__*/
  */
 export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
   /**
-   * Time of the backup.
+   * When the offsite backup that was recovered had been made.
    *
    * @generated from field: int64 at_ms = 1;
    */
   atMs: bigint;
 
   /**
-   * Time of each volume's data, by name.
+   * For each recovered volume, by name: when its data was backed up.
    *
    * @generated from field: map<string, int64> volumes_at_ms = 2;
    */
   volumesAtMs: { [key: string]: bigint };
 
   /**
-   * Names of the applications and workloads that run.
+   * Names of the applications and workloads that are running after the recovery.
    *
    * @generated from field: repeated string running = 3;
    */
@@ -596,8 +597,8 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
   pendingVolumes: string[];
 
   /**
-   * Whether the callee may respond before all volumes are uploaded, and list the slow ones in late_volumes.
-   * Otherwise the callee waits for each volume.
+   * Whether the called node may respond before all volumes are uploaded, and list the slow ones in
+   * late_volumes. Otherwise it waits for each volume.
    *
    * @generated from field: bool accepts_late = 3;
    */
@@ -722,14 +723,14 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   url: string;
 
   /**
-   * When the latest attempt began, or when it ended if it failed.
+   * When the latest attempt at an offsite backup began. If that attempt failed, when it ended.
    *
    * @generated from field: int64 attempt_at_ms = 2;
    */
   attemptAtMs: bigint;
 
   /**
-   * Number of attempts in a row that failed or were incomplete.
+   * Number of consecutive offsite backups that failed or were incomplete.
    *
    * @generated from field: uint32 failures = 3;
    */
@@ -985,7 +986,8 @@ export const SavedVolumeSchema: GenMessage<SavedVolume> = /*@__PURE__*/
  */
 export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
   /**
-   * Number of copies that the volume should have, and the number that a workload last requested.
+   * Number of copies that the volume should have. The next field is the number that a workload last
+   * requested.
    *
    * @generated from field: uint32 wanted = 1;
    */
@@ -1113,7 +1115,8 @@ export const OffsiteService: GenService<{
     output: typeof SetOffsiteResponseSchema;
   },
   /**
-   * Removes the target and the recovery key from the cluster's settings. The repository is not deleted.
+   * Removes the address of the offsite repository and the recovery key from the cluster's settings. The
+   * repository itself is not deleted.
    *
    * @generated from rpc hypercore.v1.OffsiteService.Remove
    */
@@ -1180,7 +1183,7 @@ export const OffsiteService: GenService<{
  */
 export const OffsiteNodeService: GenService<{
   /**
-   * Makes the callee coordinate a backup.
+   * Makes the called node coordinate an offsite backup of the cluster.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Coordinate
    */
@@ -1190,8 +1193,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof BackUpOffsiteResponseSchema;
   },
   /**
-   * Makes the callee take snapshots of an application's volumes at the same instant as the other nodes. The
-   * snapshots stay on the callee's disk.
+   * Makes the called node take snapshots of an application's volumes for an offsite backup, at the same
+   * instant as the other nodes. The snapshots stay on the called node's disk.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Stage
    */

@@ -141,7 +141,7 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   service: string;
 
   /**
-   * The mount's target and current source.
+   * The mount's path in the container, and its current source.
    *
    * @generated from field: cluster.services.api.Mount mount = 2;
    */
@@ -156,8 +156,8 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   volume: string;
 
   /**
-   * Other sources for this mount that the user has declined with the choice "keep" of --mount-data. See
-   * MountChoice.replaced.
+   * Other data sources for this mount, to which the user has declined to switch by passing `--mount-data`
+   * with the choice "keep". See MountChoice.replaced.
    *
    * @generated from field: repeated string aliases = 4;
    */
@@ -236,7 +236,7 @@ export const MountSourcesSchema: GenMessage<MountSources> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_origin, 4);
 
 /**
- * A mount of a path of the project.
+ * A service's mount whose source is a path relative to the Compose project's directory.
  *
  * @generated from message hypercore.v1.LocalMount
  */
@@ -252,7 +252,7 @@ export type LocalMount = Message<"hypercore.v1.LocalMount"> & {
   target: string;
 
   /**
-   * Relative to the project's directory, such as "./data", "../data" or ".".
+   * The mount's source path, relative to the project's directory, such as "./data", "../data" or ".".
    *
    * @generated from field: string path = 3;
    */
@@ -283,7 +283,8 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
   target: string;
 
   /**
-   * True to keep the mount's current source ("keep"), false to use the new source ("switch").
+   * True if the user chose to keep the mount's current source ("keep"). False if the user chose the mount's
+   * new source ("switch").
    *
    * @generated from field: bool keeps = 3;
    */

@@ -69,15 +69,16 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
   replacedIds: string[];
 
   /**
-   * The subset of replaced_ids that stop first, and so free their capacity.
+   * Ids of the replaced workloads that stop before their successors start, and so free their CPU and memory.
+   * A subset of replaced_ids.
    *
    * @generated from field: repeated string ending_ids = 3;
    */
   endingIds: string[];
 
   /**
-   * Whether to skip the check of host ports. Set if the workloads already exist, because the callee may be in
-   * the middle of opening these ports.
+   * Whether to skip checking that the requested host ports are free. Set if the workloads already exist,
+   * because the called node may be in the middle of opening these ports for them.
    *
    * @generated from field: bool skips_ports = 4;
    */
@@ -297,8 +298,8 @@ export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PUR
  */
 export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
   /**
-   * The version of the callee's state that the caller already has, as this incarnation and the counter in the
-   * next field. Zero if the caller has no state of the callee.
+   * The version of the called node's state that the calling node already has. It consists of this incarnation
+   * number and the counter in the next field. Zero if the calling node has no such state.
    *
    * @generated from field: uint64 incarnation = 1;
    */
@@ -356,7 +357,8 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
   state?: NodeStateResponse | undefined;
 
   /**
-   * The version (of the same incarnation) to which this delta applies; zero for a complete state.
+   * For a delta: the version of the node's state to which the changes apply, from the same run of the node's
+   * agent. Zero for a complete state.
    *
    * @generated from field: uint64 base_version = 2;
    */
@@ -583,14 +585,15 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   restarts: number;
 
   /**
-   * In a move: id of the node that has the workload's volumes, from which the callee gets them.
+   * In a move: id of the node that has the workload's volumes. The called node copies them from there.
    *
    * @generated from field: string data_from = 6;
    */
   dataFrom: string;
 
   /**
-   * Id of the failed node that has the workload's volumes: the callee restores them from their backups.
+   * Id of the failed node that has the workload's volumes. The called node restores the volumes from their
+   * backups.
    *
    * @generated from field: string lost_node_id = 7;
    */
@@ -621,8 +624,9 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   returning: boolean;
 
   /**
-   * Guards against placement from an outdated view. The callee rejects the request with ABORTED if it runs
-   * more replicas of the same service than the caller has counted on it.
+   * The number of replicas of the same service that the caller believes the called node to run. The called
+   * node rejects the request with ABORTED if it runs more, because the placement was then based on outdated
+   * information.
    *
    * @generated from field: hypercore.v1.SiblingLimit siblings = 22;
    */
@@ -796,7 +800,7 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload has meanwhile been stopped permanently. The caller had asked to stop only a
+   * True if the workload has meanwhile been stopped permanently. The calling node had asked to stop only a
    * duplicate instance, and must now also stop the instance that it had meant to keep.
    *
    * @generated from field: bool stopped = 1;
@@ -1100,7 +1104,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
   granted: boolean;
 
   /**
-   * Holder of the conflicting lock.
+   * If the lock was refused: the description of who currently holds it.
    *
    * @generated from field: string holder = 2;
    */
@@ -1151,7 +1155,8 @@ export const PeerService: GenService<{
     output: typeof StateUpdateSchema;
   },
   /**
-   * Returns the callee's offer to run a workload. Used for requests that are too long for a gossip query.
+   * Returns the called node's offer to run a workload. Used for spawn requests that are too long for a gossip
+   * query.
    *
    * @generated from rpc hypercore.v1.PeerService.Offer
    */
@@ -1182,7 +1187,7 @@ export const PeerService: GenService<{
     output: typeof SourcePathsSchema;
   },
   /**
-   * Starts a workload on the callee with the id that the caller chose.
+   * Starts a workload on the called node. The calling node chooses the workload's id.
    *
    * @generated from rpc hypercore.v1.PeerService.Place
    */
@@ -1223,8 +1228,8 @@ export const PeerService: GenService<{
     output: typeof EvictResponseSchema;
   },
   /**
-   * Returns the state of the callee's instance of a workload. The caller checks this before it stops its own
-   * duplicate instance.
+   * Returns the state of the called node's instance of a workload. The calling node checks this before it
+   * stops its own duplicate instance.
    *
    * @generated from rpc hypercore.v1.PeerService.CheckInstance
    */
@@ -1244,7 +1249,7 @@ export const PeerService: GenService<{
     output: typeof SyncRoutesResponseSchema;
   },
   /**
-   * Returns the complete spawn request, secrets included, of a workload that the callee runs.
+   * Returns the complete spawn request, secrets included, of a workload that runs on the called node.
    *
    * @generated from rpc hypercore.v1.PeerService.FetchRequest
    */
@@ -1273,8 +1278,8 @@ export const PeerService: GenService<{
     output: typeof LockResponseSchema;
   },
   /**
-   * Returns which of the given nodes the callee cannot reach. Called before the workloads of these nodes are
-   * rescheduled.
+   * Returns which of the given nodes the called node cannot reach. This is asked before the workloads of
+   * these nodes are rescheduled.
    *
    * @generated from rpc hypercore.v1.PeerService.CheckNodes
    */
@@ -1284,8 +1289,8 @@ export const PeerService: GenService<{
     output: typeof CheckNodesResponseSchema;
   },
   /**
-   * Replaces the callee's cluster keys if the given keys are newer. The callee first applies the membership
-   * records in the request.
+   * Replaces the called node's cluster keys if the given keys are newer. The called node first applies the
+   * membership records in the request.
    *
    * @generated from rpc hypercore.v1.PeerService.InstallKeys
    */

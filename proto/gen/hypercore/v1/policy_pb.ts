@@ -128,7 +128,7 @@ export type ExplainResponse = Message<"hypercore.v1.ExplainResponse"> & {
   name: string;
 
   /**
-   * "enforce" or "permissive".
+   * The policy's mode: "enforce" or "permissive".
    *
    * @generated from field: string mode = 3;
    */
@@ -151,7 +151,7 @@ export type ExplainResponse = Message<"hypercore.v1.ExplainResponse"> & {
   nodes: NodeVerdict[];
 
   /**
-   * Rules for nodes, for example "max_latency_ms 80".
+   * The policies' rules that nodes must satisfy to run the workload, for example "max_latency_ms 80".
    *
    * @generated from field: repeated string rules = 6;
    */
@@ -321,7 +321,8 @@ export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   value: number;
 
   /**
-   * Measured value in the unit of the rule; absent if unknown.
+   * The node's measured value for this scoring criterion, such as its latency, in the unit that the policy's
+   * rule uses. Absent if unknown.
    *
    * @generated from field: optional double measured = 4;
    */

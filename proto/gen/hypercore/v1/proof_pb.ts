@@ -95,21 +95,23 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   workloadId: string;
 
   /**
-   * VALID, INVALID or UNKNOWN.
+   * Result of verifying the workload's log of signed usage reports (proofs): VALID, INVALID or UNKNOWN.
    *
    * @generated from field: string result = 2;
    */
   result: string;
 
   /**
-   * The reason if the result is INVALID or UNKNOWN.
+   * Why the workload's log of usage reports (proofs) could not be verified. Set if `result` is INVALID or
+   * UNKNOWN.
    *
    * @generated from field: string reason = 3;
    */
   reason: string;
 
   /**
-   * Number of the first invalid proof, if known.
+   * Sequence number of the first invalid entry in the workload's log of signed usage reports (proofs), if
+   * known.
    *
    * @generated from field: uint64 bad_seq = 4;
    */

@@ -395,7 +395,8 @@ export const RecordFileEntry_ProgressSchema: GenMessage<RecordFileEntry_Progress
  */
 export const RecordService: GenService<{
   /**
-   * Returns the versions of the callee's records, for the buckets whose digest differs from the caller's.
+   * Returns the versions of the called node's records. Records are grouped into hash buckets, and only the
+   * buckets whose digest differs from the calling node's are listed.
    *
    * @generated from rpc hypercore.v1.RecordService.ListVersions
    */

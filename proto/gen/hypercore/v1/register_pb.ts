@@ -470,8 +470,8 @@ export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
  */
 export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
   /**
-   * Id of the store of votes that the caller expects on the callee. The callee rejects the request if its
-   * store has a different id, because it has then lost its earlier votes.
+   * Id of the store in which the called node keeps its votes, as the calling node knows it. The called node
+   * rejects the request if its store has a different id, because it has then lost its earlier votes.
    *
    * @generated from field: string voter_id = 1;
    */
@@ -627,7 +627,8 @@ export const RegisterService: GenService<{
     output: typeof VoteResponseSchema;
   },
   /**
-   * Renews all leases of the caller, see agent/storage/volumes/core/lease.ts.
+   * Renews the calling node's leases on all volumes for which it is the primary. See
+   * agent/storage/volumes/core/lease.ts.
    *
    * @generated from rpc hypercore.v1.RegisterService.Renew
    */

@@ -246,7 +246,7 @@ export const RemovalService: GenService<{
  */
 export const SuccessorService: GenService<{
   /**
-   * Makes the callee fetch the caller's state and records.
+   * Makes the receiving node fetch the state and records of the calling node, which is being removed.
    *
    * @generated from rpc hypercore.v1.SuccessorService.CatchUp
    */
@@ -256,7 +256,8 @@ export const SuccessorService: GenService<{
     output: typeof CatchUpResponseSchema;
   },
   /**
-   * Moves the caller's backups of a volume to a third node. The callee is the volume's primary.
+   * Moves a volume's backups from the calling node, which is being removed, to a third node. The called node
+   * is the volume's primary.
    *
    * @generated from rpc hypercore.v1.SuccessorService.MoveBackups
    */
@@ -266,8 +267,8 @@ export const SuccessorService: GenService<{
     output: typeof MoveBackupsResponseSchema;
   },
   /**
-   * Makes the callee download an image from other members, so that the cluster still has it after the
-   * removal.
+   * Makes the called node download an image from other members, so that the cluster still has the image after
+   * the calling node has been removed.
    *
    * @generated from rpc hypercore.v1.SuccessorService.KeepImage
    */

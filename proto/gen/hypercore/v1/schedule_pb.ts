@@ -26,7 +26,7 @@ export type CreateScheduleRequest = Message<"hypercore.v1.CreateScheduleRequest"
   cron: string;
 
   /**
-   * IANA name; UTC by default.
+   * IANA name of the time zone in which the cron expression is evaluated. Defaults to UTC.
    *
    * @generated from field: string time_zone = 2;
    */
@@ -187,7 +187,8 @@ export type ScheduleRunRecord = Message<"hypercore.v1.ScheduleRunRecord"> & {
   problem: string;
 
   /**
-   * True from the decision to start the scheduled run until the node that wrote this record has started it.
+   * True while the node that wrote this record has decided to start the scheduled run, but has not started it
+   * yet.
    *
    * @generated from field: bool starting = 4;
    */

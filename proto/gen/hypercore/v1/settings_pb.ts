@@ -231,7 +231,8 @@ export const SettingsService: GenService<{
  */
 export const SettingsPeerService: GenService<{
   /**
-   * Fetches a setting from the calling node, and returns once it is applied.
+   * Makes the called node fetch a changed cluster setting from the calling node. Returns once the setting is
+   * applied.
    *
    * @generated from rpc hypercore.v1.SettingsPeerService.Apply
    */

@@ -17,7 +17,7 @@ export const file_hypercore_v1_stats: GenFile = /*@__PURE__*/
  */
 export type ReadStatsRequest = Message<"hypercore.v1.ReadStatsRequest"> & {
   /**
-   * Ids or names; all workloads by default.
+   * Ids or names of the workloads to measure. If empty, all workloads are measured.
    *
    * @generated from field: repeated string ids = 1;
    */

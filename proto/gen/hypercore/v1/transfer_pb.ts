@@ -142,8 +142,8 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
 
   /**
    * If nonzero, the stream begins with a list of the files that have changed since this time
-   * (runtime/volumes/rsync.ts), in milliseconds since the epoch by the callee's clock. Zero the first time
-   * that a volume is read.
+   * (runtime/volumes/rsync.ts). In milliseconds since the epoch, by the clock of the node that sends the
+   * volume. Zero the first time that a volume is read.
    *
    * @generated from field: int64 since_ms = 3;
    */
@@ -155,8 +155,8 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   companionIds: string[];
 
   /**
-   * Set if the workload has stopped, so that this is the last time the volume is read. The callee then skips
-   * flushing its file system, which only prepares for a later read.
+   * Set if the workload has stopped, so that this is the last time the volume is read for the move. The node
+   * that sends the volume then skips flushing its file system, because that only prepares for a later read.
    *
    * @generated from field: bool is_final = 5;
    */
@@ -184,14 +184,15 @@ export const ReadVolumeRequestSchema: GenMessage<ReadVolumeRequest> = /*@__PURE_
  */
 export type ReadVolumeResponse = Message<"hypercore.v1.ReadVolumeResponse"> & {
   /**
-   * Time at which the callee began to read files, milliseconds since the epoch.
+   * When the node that sends the volume began to read its files, in milliseconds since the epoch.
    *
    * @generated from field: int64 started_at_ms = 1;
    */
   startedAtMs: bigint;
 
   /**
-   * What the caller needs to open the byte stream: a ticket, and the callee's certificate in PEM.
+   * Ticket with which the receiving node opens the byte stream for the volume's files. The next field is the
+   * sending node's certificate, in PEM.
    *
    * @generated from field: bytes ticket = 2;
    */
@@ -220,7 +221,8 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   id: string;
 
   /**
-   * Lowest generation (count of starts) that the workload's new instance on the caller may get.
+   * Lowest generation (count of starts) that the workload may have when the calling node starts it after the
+   * move.
    *
    * @generated from field: uint64 generation = 2;
    */
@@ -289,7 +291,8 @@ export type RenewHoldRequest = Message<"hypercore.v1.RenewHoldRequest"> & {
   generation: bigint;
 
   /**
-   * New lease time, in milliseconds. Zero ends the lease, so that the callee restarts the workload.
+   * How much longer the callee keeps the moving workload stopped, in milliseconds. With zero, the callee
+   * restarts the workload at once.
    *
    * @generated from field: uint32 lease_ms = 3;
    */
@@ -343,7 +346,8 @@ export const GiveRequestSchema: GenMessage<GiveRequest> = /*@__PURE__*/
  */
 export type GiveResponse = Message<"hypercore.v1.GiveResponse"> & {
   /**
-   * Whether the callee has handed the workload over. False if it keeps the workload, or does not know it.
+   * Whether the called node has handed the workload over to the calling node. False if the called node keeps
+   * the workload, or does not know it.
    *
    * @generated from field: bool given = 1;
    */
@@ -454,9 +458,9 @@ export const TransferService: GenService<{
     output: typeof ReadVolumeResponseSchema;
   },
   /**
-   * Stops the workload and the workloads that move together with it, so that the remaining data can be
-   * copied. The stop is a lease: when it expires, the callee restarts the workloads, unless it has handed
-   * them over.
+   * Stops a workload that is being moved, and the workloads that move together with it, so that the remaining
+   * data can be copied. The stop is a lease. When the lease expires, the called node restarts the workloads,
+   * unless it has handed them over.
    *
    * @generated from rpc hypercore.v1.TransferService.Hold
    */
@@ -477,8 +481,8 @@ export const TransferService: GenService<{
     output: typeof RenewHoldResponseSchema;
   },
   /**
-   * Hands the stopped workload and its volumes over to the caller, and removes the workloads that move
-   * together with it from the callee. The caller repeats the call until it gets a response.
+   * Hands the stopped workload and its volumes over to the calling node, and removes the workloads that move
+   * together with it from the called node. The calling node repeats the call until it gets a response.
    *
    * @generated from rpc hypercore.v1.TransferService.Give
    */
@@ -488,7 +492,8 @@ export const TransferService: GenService<{
     output: typeof GiveResponseSchema;
   },
   /**
-   * Tells the callee that these volumes have been handed over to it. The caller then deletes its own copies.
+   * Tells the called node that these volumes have been handed over to it. The calling node then deletes its
+   * own copies.
    *
    * @generated from rpc hypercore.v1.TransferService.Accept
    */
@@ -498,8 +503,8 @@ export const TransferService: GenService<{
     output: typeof AcceptVolumesResponseSchema;
   },
   /**
-   * Makes the callee fetch volumes that no workload uses. Either all of the volumes are mirrored, or all are
-   * stored as ordinary directories. For ordinary directories, the caller must then call Accept.
+   * Makes the called node fetch volumes that no workload uses. Either all of the volumes are mirrored, or all
+   * are stored as ordinary directories. For ordinary directories, the calling node must then call Accept.
    *
    * @generated from rpc hypercore.v1.TransferService.Take
    */

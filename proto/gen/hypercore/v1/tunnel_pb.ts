@@ -91,7 +91,7 @@ export type TunnelPath = Message<"hypercore.v1.TunnelPath"> & {
   mtu: number;
 
   /**
-   * If the status is "unusable": why the two ends are incompatible.
+   * If the status is "unusable": why the two ends of the tunnel are incompatible.
    *
    * @generated from field: string reason = 6;
    */

@@ -200,7 +200,7 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   node: string;
 
   /**
-   * "in sync", "catching up" (being resynced), "missing" or "unconfirmed".
+   * State of this copy of the volume: "in sync", "catching up" (being resynced), "missing" or "unconfirmed".
    *
    * @generated from field: string state = 2;
    */
@@ -605,7 +605,8 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
     case: "data";
   } | {
     /**
-     * Last message. Without it the archive is incomplete.
+     * Marks the end of the uploaded archive. If the stream ends without this message, the archive counts as
+     * incomplete.
      *
      * @generated from field: bool end = 3;
      */
@@ -753,7 +754,8 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
   owner: string;
 
   /**
-   * Name of the service. Equal to `owner` if the owner is not an application.
+   * Name of the service that uses the host directories. If `owner` is a standalone workload or a schedule,
+   * this equals `owner`.
    *
    * @generated from field: string service = 3;
    */

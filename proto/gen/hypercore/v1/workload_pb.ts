@@ -31,7 +31,7 @@ export type SpawnEvent = Message<"hypercore.v1.SpawnEvent"> & {
     case: "pull";
   } | {
     /**
-     * Current step: "unpacking", "network" or "starting".
+     * The current step of the workload's start: "unpacking", "network" or "starting".
      *
      * @generated from field: string step = 2;
      */
@@ -166,7 +166,8 @@ export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
   isReadOnly: boolean;
 
   /**
-   * What has happened to the old source: "deleted", "renamed", "hidden" (by a later mount) or "unmounted" (its file system).
+   * What has happened on the node to the directory or file that the container still has mounted: "deleted",
+   * "renamed", "hidden" (by a later mount) or "unmounted" (its file system).
    *
    * @generated from field: string cause = 4;
    */
@@ -663,7 +664,7 @@ export type ExecRequest = Message<"hypercore.v1.ExecRequest"> & {
     case: "resize";
   } | {
     /**
-     * Signal number.
+     * Number of the signal to send to the process.
      *
      * @generated from field: uint32 signal = 5;
      */
@@ -763,7 +764,7 @@ export type ExecSyncRequest = Message<"hypercore.v1.ExecSyncRequest"> & {
   user: string;
 
   /**
-   * The command's whole input.
+   * Text to pass to the command as its entire standard input.
    *
    * @generated from field: string stdin = 6;
    */
@@ -792,8 +793,8 @@ export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
  */
 export type ExecSyncResponse = Message<"hypercore.v1.ExecSyncResponse"> & {
   /**
-   * "exited", or why the command's process group was killed: "timeout", or "output-limit" if standard output
-   * and standard error together exceeded 1 MiB.
+   * How the command ended. "exited" if it exited by itself. Otherwise its process group was killed, because
+   * of a "timeout", or an "output-limit" if standard output and standard error together exceeded 1 MiB.
    *
    * @generated from field: string status = 1;
    */
@@ -867,7 +868,7 @@ export type AttachStart = Message<"hypercore.v1.AttachStart"> & {
   window?: WindowSize | undefined;
 
   /**
-   * Number of last log lines to replay first.
+   * Number of the log's most recent lines to send before the live output.
    *
    * @generated from field: uint32 tail = 4;
    */
@@ -920,7 +921,8 @@ export type AttachRequest = Message<"hypercore.v1.AttachRequest"> & {
     case: "signal";
   } | {
     /**
-     * Ends the session after all earlier messages were delivered; no exit code follows.
+     * Detaches the client from the container once all earlier messages of the stream were delivered. The
+     * response then has no exit code.
      *
      * @generated from field: bool detach = 6;
      */

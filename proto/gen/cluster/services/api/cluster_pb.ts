@@ -396,7 +396,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   seccomp: string;
 
   /**
-   * "unconfined", or the name of an AppArmor profile that the node has loaded, instead of the default one.
+   * AppArmor profile that replaces the default profile: "unconfined", or the name of a profile that the node
+   * has loaded.
    *
    * @generated from field: string apparmor = 171;
    */
@@ -876,7 +877,7 @@ export type HttpHeader = Message<"cluster.services.api.HttpHeader"> & {
   value: string;
 
   /**
-   * Applies only to responses that are sent over HTTPS.
+   * If true, the header is changed only in responses that are sent over HTTPS.
    *
    * @generated from field: bool needs_https = 3;
    */
@@ -904,7 +905,7 @@ export type HttpCors = Message<"cluster.services.api.HttpCors"> & {
   origins: string[];
 
   /**
-   * Regular expressions (RE2) for further origins.
+   * Regular expressions (RE2) that match allowed CORS origins, in addition to those in `origins`.
    *
    * @generated from field: repeated string origin_patterns = 2;
    */
@@ -1109,7 +1110,8 @@ export const ReplicaSchema: GenMessage<Replica> = /*@__PURE__*/
  */
 export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
   /**
-   * "secret/NAME", or "content/APP/NAME" for a file of an application.
+   * Key of the cluster record with the content: "secret/NAME", or "content/APP/NAME" for a file of an
+   * application.
    *
    * @generated from field: string record = 1;
    */
@@ -1552,7 +1554,7 @@ export type ExternalShare = Message<"cluster.services.api.ExternalShare"> & {
   readOnly: boolean;
 
   /**
-   * Key of the record with the mount options; see ContentFile.record.
+   * Key of the cluster record that stores the network share's mount options; see ContentFile.record.
    *
    * @generated from field: string options_record = 4;
    */
@@ -2154,7 +2156,7 @@ export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
  */
 export type Stall = Message<"cluster.services.api.Stall"> & {
   /**
-   * The cause, as a clause that can be inserted into a sentence.
+   * Why writes are blocked, as a clause that can be inserted into a sentence.
    *
    * @generated from field: string reason = 1;
    */
@@ -2796,10 +2798,10 @@ export enum Rank {
   MAJORITY = 1,
 
   /**
-   * As the rank of a node: the node does not reach a majority of the members, or has reached it too recently
-   * to know which workloads run elsewhere.
+   * For a node: the node does not reach a majority of the members, or has reached a majority too recently to
+   * know which workloads run elsewhere.
    *
-   * As the rank of a workload instance: the instance was started while its node had this rank.
+   * For a workload instance: the instance was started while its node had this rank.
    *
    * @generated from enum value: RANK_MINORITY = 2;
    */

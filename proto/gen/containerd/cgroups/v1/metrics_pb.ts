@@ -225,7 +225,7 @@ export const BlkIOStatSchema: GenMessage<BlkIOStat> = /*@__PURE__*/
  */
 export type BlkIOEntry = Message<"io.containerd.cgroups.v1.BlkIOEntry"> & {
   /**
-   * "Read", "Write", "Sync", "Async", "Discard", "Total".
+   * Kind of disk operation that this entry counts: "Read", "Write", "Sync", "Async", "Discard" or "Total".
    *
    * @generated from field: string op = 1;
    */

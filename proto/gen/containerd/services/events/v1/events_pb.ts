@@ -41,7 +41,7 @@ export const PublishRequestSchema: GenMessage<PublishRequest> = /*@__PURE__*/
  */
 export type SubscribeRequest = Message<"containerd.services.events.v1.SubscribeRequest"> & {
   /**
-   * An event is sent if at least one of these filters matches.
+   * containerd sends an event to the subscriber if at least one of these filters matches it.
    *
    * @generated from field: repeated string filters = 1;
    */

@@ -152,7 +152,7 @@ export type Resource = Message<"containerd.services.leases.v1.Resource"> & {
   id: string;
 
   /**
-   * "content", "snapshots/overlayfs", "ingests", "leases".
+   * Kind of the resource that a lease references: "content", "snapshots/overlayfs", "ingests" or "leases".
    *
    * @generated from field: string type = 2;
    */
