@@ -12,6 +12,9 @@ import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
+/** Advice for a volume that is unavailable, as it is for a few seconds during a move or a failback. */
+const IF_MOVING = "; if the volume is moving to another node, wait until it has arrived and try again";
+
 export interface BackupRunsOptions extends BackupNode, FutureTimesOptions {
   repositories: Pick<VolumeRepositories, "catalogs" | "open" | "add" | "complete" | "prune">;
   backupRecords: Pick<BackupRecords, "places">;
@@ -115,9 +118,9 @@ export class BackupRuns {
       if (volume?.path !== undefined) return volume;
       if (volume?.mirror !== undefined) {
         const reason = volume.mirror.problem ?? "it is not mounted yet";
-        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${reason}`);
+        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${reason}${IF_MOVING}`);
       }
-      const reason = volume === undefined ? "it is not on this node" : "its data is missing";
+      const reason = volume === undefined ? `it is not on this node${IF_MOVING}` : "its data is missing";
       throw new RuntimeError("not-found", `Cannot back up volume "${name}": ${reason}`);
     });
   }

@@ -78,8 +78,8 @@ for (const path of ["two-trip", "one-trip"] as const) {
       const agent = `
         import { QemuBlockStore } from "${import.meta.resolve("../mod.ts")}";
         const [stateDir, daemonProgram, id, image] = Deno.args, { signal } = new AbortController();
-        const { holder } = new QemuBlockStore({ stateDir, daemonProgram, log: console }).copy(id, image);
-        const snapshot = await holder.prepareSnapshot(signal);
+        const { primary } = new QemuBlockStore({ stateDir, daemonProgram, log: console }).copy(id, image);
+        const snapshot = await primary.prepareSnapshot(signal);
         await snapshot.take(signal);
         await snapshot.open();
         Deno.kill(Deno.pid, "SIGKILL");`;

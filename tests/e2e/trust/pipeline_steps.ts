@@ -65,7 +65,8 @@ export const steps: Steps = async (test, trust) => {
     assert.equal(await Deno.readTextFile(`${again}/large/file`), LARGE);
     assert.match(
       await n1.ok("up", "-f", `${again}/compose.yaml`, "--no-build", "--no-in-place", "--yes"),
-      /^= web +keep/m,
+      // The only change is that Docker's socket may list the service once an administrator has deployed it.
+      /^~ web +configure +is_listed: false → true\n$/,
     );
   });
 
