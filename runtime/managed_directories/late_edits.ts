@@ -115,7 +115,7 @@ export async function summarizeEdits(
   for await (const line of createInterface({ input: createReadStream(list) })) {
     const kind = line.endsWith("/") ? directories : files;
     if (++kind.count > EXAMPLES) continue;
-    const path = line.slice(".//".length) || ".//";
+    const path = line.slice("./".length) || "./";
     kind.examples.push(path.length > MAX_EXAMPLE_LENGTH ? `…${path.slice(-MAX_EXAMPLE_LENGTH)}` : path);
   }
   const { examples } = files.count > 0 ? files : directories;

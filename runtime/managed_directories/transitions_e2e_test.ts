@@ -194,7 +194,7 @@ Deno.test("late edits are listed, stay in the old directory, and leave the volum
     [":", []],
     ["echo edit | tee compose.yaml data/new", ["./compose.yaml", "./data/", "./data/new"]],
     ["rm data/rows", ["./data/"]],
-    ["mv data old", [".//", "./old/"]],
+    ["mv data old", ["./", "./old/"]],
     ["echo 1 >\"data/$(printf 'a\\nb\\033')\"", ["./data/", "./data/a?b?"]],
     ["rm -r *", []],
   ];

@@ -211,7 +211,7 @@ Deno.test("a volume that is not mounted yet is awaited, and is not called missin
   at.unmounted.add("n1");
   await assert.rejects(at.n1.lead(at.both, { signal }), {
     code: "unavailable",
-    message: /it is not mounted$/,
+    message: /it is not mounted; if the volume is moving/,
   });
   {
     using time = new FakeTime();
