@@ -220,6 +220,6 @@ Deno.test("the OpenAPI document has unique operation ids, and the protos' commen
   assert.match(schemas["hypercore.v1.Plan"].description, /^Differences between/);
   assert.equal(
     schemas["hypercore.v1.DeployRequest"].properties.dryRun.description,
-    "Only reports the changes.",
+    "Whether to only report what the deployment would change, without changing anything.",
   );
 });
