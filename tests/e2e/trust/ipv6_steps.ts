@@ -57,7 +57,7 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
     const closed = [`[${N1}]:9320`, `[${FAR}]:7946`, `[${METADATA}]:8080`, `[${ipv6Of(address)}]:80`].map((
       to,
     ) => `http://${to}/`);
-    for (const url of closed) await n1.host.run("curl", "-sg", "--retry", "9", "--retry-connrefused", url);
+    for (const url of closed) await n1.host.run("curl", "-sg", "--retry", "9", "--retry-all-errors", url);
     assert.deepEqual(await reached(early, closed, 1), []);
   });
 
