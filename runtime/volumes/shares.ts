@@ -12,6 +12,7 @@ import { findLayeredDirectory } from "../oci/layered_fs.ts";
 import { parseMountTable } from "./mount_table.ts";
 import { sandboxed } from "./sandbox.ts";
 import { type SeedOptions, seedVolume } from "./seed.ts";
+import seedShare from "./seed_share.sh" with { type: "text" };
 import { deviceOf, parseShareAddress, SHARE_TYPES } from "./share_address.ts";
 
 /** Time after which an attempt to mount or unmount a share is given up, in milliseconds. */
@@ -21,8 +22,8 @@ const TIMEOUT_MS = 30_000;
  * milliseconds.
  */
 const PROBE_MS = 10_000;
-/** Time after which copying an image's files to an empty share is given up, in milliseconds. */
-const SEED_TIMEOUT_MS = 600_000;
+/** Name of the directory that exists at the top of a share until all of the image's files are in place. */
+export const SEEDING_MARKER = ".hypercore-seeding";
 
 /**
  * The mount(2) flag for each mount option that is not specific to a file system. An option whose flag is zero
@@ -101,7 +102,8 @@ export class Shares {
 
   /**
    * Copies the image's files at the mount target to each of a container's writable shares that is empty, as
-   * Docker does. The shares must be mounted. Throws `failed` if the server rejects the files or their owners.
+   * Docker does. Also completes a copy that was interrupted, on any node. The shares must be mounted. Throws
+   * `failed` if the server rejects the files or their owners.
    */
   async seed(
     { id, mounts = [] }: Pick<ContainerSpec, "id" | "mounts">,
@@ -112,21 +114,16 @@ export class Shares {
       if (share.isReadOnly || share.isNoCopy) continue;
       if (await findLayeredDirectory(layers, share.target, layerFiles) === undefined) continue;
       const path = this.pathOf(id, share);
-      const args = [path, "-maxdepth", "0", "-empty"];
-      if ((await runCommand({ program: "find", args, timeoutMs: TIMEOUT_MS, signal })).stdout === "") {
-        continue;
-      }
+      if (!await needsSeeding(path, signal)) continue;
       const draft = `${this.#seedsDir}/${id}/${fnv1a(share.target)}`;
       await Deno.mkdir(dirname(draft), { recursive: true, mode: 0o700 });
       await seedVolume(draft, { layers, layerFiles, signal, source: share.target });
-      // Run `cp` in a sandbox, because another client of the share could replace a directory with a symbolic
-      // link.
-      // `--update` keeps the files that another client has written since the share was found empty.
-      const copy = sandboxed({ program: "cp", args: ["--archive", "--update", "-T", draft, path] }, {
+      // Copy in a sandbox, because another client of the share could replace a directory with a symbolic link.
+      const copy = sandboxed({ program: "sh", args: ["-c", seedShare, "sh", draft, path, SEEDING_MARKER] }, {
         readable: [draft],
         writable: [path],
       });
-      const { code, stderr } = await runCommand({ ...copy, timeoutMs: SEED_TIMEOUT_MS, signal });
+      const { code, stderr } = await runCommand({ ...copy, timeoutMs: Infinity, signal });
       if (code === 0) continue;
       throw new RuntimeError(
         "failed",
@@ -168,6 +165,13 @@ export async function findSilentShare(pid: number): Promise<string | undefined> 
     return await probe.then(() => undefined, () => source);
   });
   return (await Promise.all(probes)).find((source) => source !== undefined);
+}
+
+/** Reports whether the share at `path` is empty, or has an unfinished copy of an image's files. */
+async function needsSeeding(path: string, signal?: AbortSignal): Promise<boolean> {
+  const paths = [path, `${path}/${SEEDING_MARKER}`];
+  const args = [...paths, "-maxdepth", "0", "-empty", "-o", "-name", SEEDING_MARKER];
+  return (await runCommand({ program: "find", args, timeoutMs: TIMEOUT_MS, signal })).stdout !== "";
 }
 
 async function mountShare(
