@@ -108,6 +108,13 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     assert.equal(runningWeb(), "");
   });
 
+  await t.step("the service stays stopped after a removal that did not take effect", async () => {
+    // The agent rejects this removal at its last step, and so leaves the same records as a crash there.
+    const removal = Array.fromAsync(apps.remove({ application, onlyIfWithheld: true }));
+    await assert.rejects(removal, /may already have served clients/);
+    assert.match(await run("restart shop", 1), /a restore has left "web" stopped/);
+  });
+
   await t.step("a backup records the image of the data, not that of the stopped service", async () => {
     await backUp();
     await run("start shop/web");

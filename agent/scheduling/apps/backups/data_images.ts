@@ -147,8 +147,12 @@ export class DataImages {
    * hold the application's lock.
    */
   async noteRemoval(application: string): Promise<void> {
+    const { versions } = this.#options;
     const images = this.of(application);
-    await this.#options.versions.putDataImages(application, create(DataImagesSchema, { images }));
+    // Keep the list of replicas that a restore has left stopped, because the application stays deployed if the
+    // removal is rejected or interrupted. A later deployment has other replica ids, so the list does not apply.
+    const stopped = versions.dataImages(application)?.stopped;
+    await versions.putDataImages(application, create(DataImagesSchema, { images, stopped }));
   }
 
   #replicas(application: string): ReplicaImage[] {
