@@ -1,9 +1,11 @@
 /** The cleanup process, which undoes the journaled changes of a deployment whose command has died. */
 
+import { dirname } from "node:path";
 import { fromJson } from "@bufbuild/protobuf";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CopyRequestSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { syncDirectory } from "../../../../runtime/lib/files.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
@@ -123,6 +125,8 @@ async function undoStored(
     outcome === "serving" || hasLeft ? "the deployment has succeeded\n" : "the deployment was interrupted\n",
   );
   await Deno.remove(`${path}.json`);
+  // If a power cut brought the journal back, it would undo what the user has done since.
+  await syncDirectory(dirname(path));
 }
 
 /**
