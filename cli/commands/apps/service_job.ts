@@ -23,6 +23,7 @@ import type { DeployOptions, Mounting } from "./deployment/deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
 import { loadMigrationIfDockerIsInstalled } from "./docker.ts";
 import { isRootOnNode } from "./deployment/root.ts";
+import { rejectVolumesLeftInDocker } from "./mounts/left_in_docker.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
@@ -86,6 +87,7 @@ export async function startServiceJob(
   if (isRootOnNode(command)) {
     await (await loadMigrationIfDockerIsInstalled(io))?.refuseDockerWriters(application.services, mounting);
   }
+  await rejectVolumesLeftInDocker(selectServices(application, [name]), mounting);
   checkChoices(application.services, options);
   await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });

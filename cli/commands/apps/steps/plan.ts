@@ -32,6 +32,8 @@ export interface DockerPlanner<M extends Migration | undefined> {
    * whether to start the application without it.
    */
   planData(): Promise<M>;
+  /** Whether {@linkcode planData} has told the user that the application starts without Docker's data. */
+  hasWarnedOfData?(): boolean;
 }
 
 /**
@@ -59,7 +61,7 @@ export async function plan<M extends Migration | undefined>(
   });
   await notes.print([...project.notes, ...kept]);
   const migration = await docker?.planData();
-  await rejectVolumesLeftInDocker(deployment, { hasAskedDocker: docker !== undefined });
+  if (!docker?.hasWarnedOfData?.()) await rejectVolumesLeftInDocker(application.services, deployment);
   if (options.build === false) project.builds = [];
   checkProjectDirectory(deployment);
   const replaced = await planReplacedMounts(deployment);

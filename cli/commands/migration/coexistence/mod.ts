@@ -30,12 +30,14 @@ interface LocalDocker extends DockerPlanner<undefined> {
 export async function inspectDocker(deployment: Deployment): Promise<LocalDocker> {
   const { project: { application: { name } }, known, options, isInPlace, io } = deployment;
   const written = isInPlace ? await planDockerBlock(deployment) : [];
+  let hasWarned = false;
   return {
     pathsInUse: () => pathsInDocker(deployment),
+    hasWarnedOfData: () => hasWarned,
     async planData() {
       // With --no-from-docker, the user has chosen to start without Docker's data.
       const engine = options.fromDocker === undefined ? DockerEngine.find(io) : undefined;
-      if (engine !== undefined) await noticeDockerData(deployment, engine);
+      hasWarned = engine !== undefined && await noticeDockerData(deployment, engine);
       return undefined;
     },
     async blockProject() {

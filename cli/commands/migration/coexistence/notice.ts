@@ -49,9 +49,9 @@ interface Finding {
 /**
  * Asks for confirmation before an application starts without data that it has in Docker. `--yes` does not
  * confirm this. Throws {@linkcode CommandError} if the user declines, and {@linkcode UsageError} if no prompt
- * is possible.
+ * is possible. Returns whether the user has confirmed, or has been warned in a dry run.
  */
-export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
+export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<boolean> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
   const state = await findApplication(api, application.name);
   // Treat an application whose migration from Docker has failed as not deployed. It remains in the cluster if
@@ -65,10 +65,10 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   const added = mountedVolumes(application).names.filter((name) =>
     name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
   );
-  if (isDeployed && added.length === 0) return;
+  if (isDeployed && added.length === 0) return false;
   // Do not ask the user about data in Docker if a migration from Docker was interrupted. The agent rejects
   // the deployment in that case anyway.
-  if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
+  if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return false;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
     if (isEngineStopped(error) || /permission denied/i.test(error.message)) {
@@ -80,7 +80,7 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
       copies: [],
     };
   });
-  if (found === undefined) return;
+  if (found === undefined) return false;
   // A Docker volume counts as left behind only if a newly mounted cluster volume has the same key in the
   // Compose file. A volume that is meant to start empty, as in a database upgrade, has a different key.
   const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
@@ -88,15 +88,19 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;
   const finding = await withNewerBackups({ ...found, copies }, deployment) ??
     await (isDeployed ? leftInDocker(copies, deployment) : comparedWithCluster(found, deployment));
-  if (finding === undefined) return;
+  if (finding === undefined) return false;
   if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
   const text = printable(finding.text, Infinity);
   const { effect = "migrates that data" } = finding;
   const ways = `${finding.command} ${effect}, and --no-from-docker starts without that data`;
-  if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
+  if (isDryRun) {
+    await io.err(`warning: ${text}; ${ways}\n`);
+    return true;
+  }
   if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
   await io.err(`${text}; ${finding.command} ${effect}.\n`);
   if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
+  return true;
 }
 
 /**
