@@ -23,6 +23,7 @@ const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
   "CopyService",
+  "DrainService",
   "FilledFileService",
   "HistoryPeerService",
   "HomeService",

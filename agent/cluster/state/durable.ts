@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import {
   ignoreMissing,
@@ -10,6 +11,10 @@ import {
 import type { Log } from "../../../runtime/lib/log.ts";
 
 const INCARNATION_FILE = "incarnation";
+/**
+ * Exists while the node is cordoned. During a drain, it contains a {@linkcode StoredDrain} as JSON. Release
+ * 0.4.0 ignores the content.
+ */
 const CORDON_FILE = "cordoned";
 const PEERS_FILE = "had-peers";
 const LEFT_BEHIND_FILE = "left-behind";
@@ -17,22 +22,33 @@ const TOMBSTONE_FILE = "tombstones.json";
 /** Delay before retrying a failed write of the tombstones, for example on a full disk, in milliseconds. */
 const RETRY_MS = 5_000;
 
+/** An operator's request to move all workloads off this node. */
+export interface StoredDrain {
+  /** How long a workload without a health check must run on its new node, in milliseconds. */
+  minUptimeMs?: number;
+  /** Name of the client that asked for the drain, for the audit logs. */
+  by?: string;
+}
+
 /** Persistent state of a node's cluster membership, in small files in the data directory. */
 export class DurableState {
   readonly #dir: string;
   readonly #log: Log;
+  readonly #cordonWrites = new Mutex();
   #isCordoned: boolean;
+  #drain: StoredDrain | undefined;
   #hadPeers: boolean;
   #saving: Promise<void> | undefined;
   #unsaved: (() => string) | undefined;
   /** Timer for retrying a failed write of the tombstones. Set until a write succeeds. */
   #retry: ReturnType<typeof setTimeout> | undefined;
 
-  private constructor(dir: string, options: { isCordoned: boolean; hadPeers: boolean; log: Log }) {
+  private constructor(dir: string, options: { cordon: string | undefined; hadPeers: boolean; log: Log }) {
     this.#dir = dir;
     this.#hadPeers = options.hadPeers;
     this.#log = options.log;
-    this.#isCordoned = options.isCordoned;
+    this.#isCordoned = options.cordon !== undefined;
+    this.#drain = options.cordon?.trim() ? parseDrain(options.cordon, options.log) : undefined;
   }
 
   /**
@@ -45,9 +61,9 @@ export class DurableState {
     } catch (cause) {
       throw new Error(`Cannot make "${dir}": ${reasonOf(cause)}`, { cause });
     }
-    const isCordoned = await readIfThere(`${dir}/${CORDON_FILE}`) !== undefined;
+    const cordon = await readIfThere(`${dir}/${CORDON_FILE}`);
     const hadPeers = await readIfThere(`${dir}/${PEERS_FILE}`) !== undefined;
-    return new DurableState(dir, { isCordoned, hadPeers, log });
+    return new DurableState(dir, { cordon, hadPeers, log });
   }
 
   /**
@@ -111,12 +127,36 @@ export class DurableState {
     return this.#isCordoned;
   }
 
-  /** Cordons or uncordons the node; persists across restarts. */
-  async setCordoned(cordoned: boolean): Promise<void> {
-    const path = `${this.#dir}/${CORDON_FILE}`;
-    if (cordoned) await writeWhole(path, "\n");
-    else await Deno.remove(path).then(() => syncDirectory(this.#dir), ignoreMissing);
-    this.#isCordoned = cordoned;
+  /** The unfinished drain of this node, if any. */
+  get drain(): StoredDrain | undefined {
+    return this.#drain;
+  }
+
+  /** Cordons the node, and stores `drain` if it is given. An earlier drain stays otherwise. */
+  cordon(drain?: StoredDrain): Promise<void> {
+    return this.#cordonWrites.runExclusive(() => this.#writeCordon(drain ?? this.#drain));
+  }
+
+  /** Deletes `drain`, unless another drain has replaced it. The node stays cordoned. */
+  finishDrain(drain: StoredDrain): Promise<void> {
+    return this.#cordonWrites.runExclusive(() =>
+      this.#drain === drain ? this.#writeCordon(undefined) : undefined
+    );
+  }
+
+  /** Uncordons the node, and deletes its drain. */
+  uncordon(): Promise<void> {
+    return this.#cordonWrites.runExclusive(async () => {
+      await Deno.remove(`${this.#dir}/${CORDON_FILE}`).then(() => syncDirectory(this.#dir), ignoreMissing);
+      this.#isCordoned = false;
+      this.#drain = undefined;
+    });
+  }
+
+  async #writeCordon(drain: StoredDrain | undefined): Promise<void> {
+    await writeWhole(`${this.#dir}/${CORDON_FILE}`, `${drain === undefined ? "" : JSON.stringify(drain)}\n`);
+    this.#isCordoned = true;
+    this.#drain = drain;
   }
 
   /**
@@ -165,6 +205,15 @@ export class DurableState {
   async flush(): Promise<void> {
     await this.#saving;
     clearTimeout(this.#retry);
+  }
+}
+
+function parseDrain(text: string, log: Log): StoredDrain | undefined {
+  try {
+    const { minUptimeMs, by } = JSON.parse(text);
+    return { minUptimeMs, by };
+  } catch (error) {
+    log.warn("the stored drain is damaged, so the node is only cordoned", { reason: reasonOf(error) });
   }
 }
 

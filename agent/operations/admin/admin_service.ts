@@ -21,7 +21,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { KEY_CHANGE_REFUSAL } from "../../cluster/members/gossip_keys.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/members/join_address.ts";
 import { joinTokenText } from "../../cluster/members/join_token.ts";
-import type { Mover } from "../../scheduling/moves/mover.ts";
+import type { Moves } from "../../scheduling/moves/mod.ts";
 import { clientName } from "../../rpc/principal.ts";
 import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
@@ -49,8 +49,7 @@ const LEAVE_ANSWER_MS = 200;
 export interface AdminServiceOptions {
   membership: SerfMember;
   core: Pick<ClusterCore, "nodes">;
-  mover: Pick<Mover, "cordon" | "drain">;
-  explicitMove: Mover["move"];
+  moves: Pick<Moves, "drain" | "explicitMove"> & { operations: Pick<Moves["operations"], "cordon"> };
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
   tunnel?: Pick<NodeTunnel, "pathTo" | "failure">;
@@ -72,7 +71,7 @@ export interface AdminServiceOptions {
 
 /** Returns the service for cluster administration: members, events, queries, gossip keys, cordon, drain and move. */
 export function adminService(options: AdminServiceOptions): ServiceImpl<typeof ClusterAdminService> {
-  const { membership, core, mover, events, enrolled, revocation } = options;
+  const { membership, core, moves, events, enrolled, revocation } = options;
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
@@ -166,13 +165,13 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return { members, acked: acks.toSorted(), missing: missing.toSorted() };
     },
     async cordon({ node, cordoned }, context) {
-      await mover.cordon(node, cordoned, { by: clientName(context) });
+      await moves.operations.cordon(node, cordoned, { by: clientName(context) });
       return {};
     },
     drain: ({ node, minUptimeMs }, context) =>
-      mover.drain(node, { minUptimeMs, signal: context.signal, by: clientName(context) }),
+      moves.drain(node, { minUptimeMs, signal: context.signal, by: clientName(context) }),
     move: ({ id, to, minUptimeMs }, context) =>
-      options.explicitMove(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
+      moves.explicitMove(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
     watchCluster: (_request, { signal }) => events.watch(signal),
   };
 }

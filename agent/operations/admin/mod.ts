@@ -16,7 +16,6 @@ import type { RequestRecords } from "../../cluster/state/request_records.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
 import type { Members } from "../../cluster/members/mod.ts";
-import type { Mover } from "../../scheduling/moves/mover.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placement } from "../../scheduling/placement/mod.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
@@ -48,8 +47,7 @@ export interface AdminOptions {
   trial: Pick<ContainerTrial, "failure">;
   manager: WorkloadManager;
   placement: Placement;
-  mover: Mover;
-  explicitMove: Mover["move"];
+  moves: AdminServiceOptions["moves"];
   addresses: AdminServiceOptions["addresses"];
   tunnel: NodeTunnel | undefined;
   /**
@@ -72,7 +70,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
     records,
     requestRecords,
     recordKinds,
-    mover,
+    moves,
     prepareJoin,
     stop,
     log,
@@ -100,8 +98,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
         adminService({
           membership,
           core,
-          mover,
-          explicitMove: options.explicitMove,
+          moves,
           events,
           enrolled,
           revocation,

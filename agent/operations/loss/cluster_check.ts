@@ -58,6 +58,7 @@ import { degradedFindings, downFindings, withDown } from "./core/down_findings.t
 import { type DomainAddresses, ingressFindings } from "./core/ingress_findings.ts";
 import { type Finding, identityOf } from "./core/finding.ts";
 import { missingFindings } from "./core/missing_findings.ts";
+import { moveFindings } from "./core/move_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import {
@@ -299,6 +300,10 @@ export class ClusterCheck {
       ...degradedFindings(applications),
       ...omissions,
       ...directories,
+      ...moveFindings([
+        ...named,
+        ...core.list().filter(({ workload }) => workload.sourceRequest?.replica?.application === name),
+      ]),
       ...missingFindings({ ...snapshot, volumes: [...volumes] }),
       ...mountFindings({ ...snapshot, workloads }),
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
@@ -401,6 +406,7 @@ export class ClusterCheck {
     return [
       ...renewalFindings(certificates.statuses(), Date.now()),
       ...scheduleFindings(schedules, core.list()),
+      ...moveFindings(core.list()),
       ...quarantineFindings(unconfirmed.list()),
     ];
   }

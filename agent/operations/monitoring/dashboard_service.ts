@@ -13,6 +13,7 @@ import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { pendingMoveText } from "../../cluster/state/core/pending_move_text.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { parseIngress } from "../../network/ingress/core/published.ts";
@@ -234,10 +235,13 @@ function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): Node
   });
 }
 
-function workloadView({ nodeId, isLive, workload, impairment }: ListedInstance): WorkloadView {
+function workloadView({ nodeId, nodeName, isLive, workload, impairment }: ListedInstance): WorkloadView {
   const { id, status, health, healthReason, reason, notice, restarts, url, sourceRequest: request } =
     workload;
   const { application, service, slot } = request?.replica ?? {};
+  const pendingMove = isLive && workload.pendingMove
+    ? pendingMoveText("it", { nodeName, ...workload.pendingMove })
+    : undefined;
   return create(WorkloadViewSchema, {
     id,
     name: request?.name,
@@ -245,7 +249,7 @@ function workloadView({ nodeId, isLive, workload, impairment }: ListedInstance):
     nodeId,
     status: isLive ? status || "running" : UNREACHABLE,
     health,
-    reason: reason || (health === "unhealthy" ? healthReason : notice),
+    reason: reason || (health === "unhealthy" ? healthReason : pendingMove ?? notice),
     ...impairment,
     restarts,
     url,

@@ -76,7 +76,7 @@ export class NodeRemoval {
     using announcement = new DisposableStack();
     try {
       await this.#requirePlan();
-      await local.setCordoned(true);
+      await local.cordon();
       yield `cordoned ${nodeName}`;
       yield* this.#moveWorkloads();
       // Announce this node's removal only after its workloads have moved away. The announcement makes other

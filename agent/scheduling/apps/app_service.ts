@@ -317,6 +317,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       const applications = states.list(application).map((state) => ({
         ...state,
         home: homes.of(state.name),
+        pendingMoves: [...state.pendingMoves, ...homes.absences(state.name)],
       }));
       if (application === "" || applications.length > 0) return { applications };
       const name = application.slice(0, 64);

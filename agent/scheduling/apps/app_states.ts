@@ -21,6 +21,7 @@ import { pinnedDirectories } from "../../spec/directories.ts";
 import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { pendingMoveSentences } from "../../cluster/state/core/pending_move_text.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
 import { copiesOf, isMirrored, mirrorState } from "../../storage/volumes/core/mirroring.ts";
 import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.ts";
@@ -125,6 +126,7 @@ export class AppStates {
       services,
       urls: hasUrls ? urls.of(name) : [],
       copies: shown?.copies,
+      pendingMoves: pendingMoveSentences(core.replicas(name)),
     });
   }
 

@@ -62,7 +62,7 @@ export interface ClusterMovesOptions {
   network: Pick<PeerNetwork, "peer" | "client">;
   locks: Locks;
   apps: ServiceGroups;
-  local: Pick<LocalNode, "setCordoned">;
+  local: Pick<LocalNode, "cordon" | "uncordon">;
   states: Pick<StateFetcher, "catchUp" | "refresh">;
   evictions: Pick<Evictions, "awaitRoutes" | "evict">;
   identity: NodeIdentity;
@@ -560,7 +560,7 @@ export class ClusterMoves {
   async cordon(node: string, cordoned: boolean, { by }: OnBehalf): Promise<void> {
     const { nodeId: selfId, view, local, network, states } = this.#options;
     const nodeId = view.nodeId(node);
-    if (nodeId === selfId) await local.setCordoned(cordoned);
+    if (nodeId === selfId) await (cordoned ? local.cordon() : local.uncordon());
     else {
       await network.peer(nodeId).cordon({ cordoned }, { headers: onBehalfOf(by) });
       // Fetch the node's latest state, because a drain that follows must know about the workloads that have
@@ -603,5 +603,10 @@ export function refusal(
   reason: string,
   options?: ErrorOptions,
 ): RuntimeError {
-  return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);
+  return new RuntimeError(code, refusalPrefix(id) + reason, options);
+}
+
+/** Returns the beginning of the message of a {@linkcode refusal}. */
+export function refusalPrefix(id: string): string {
+  return `Cannot move workload "${id}": `;
 }

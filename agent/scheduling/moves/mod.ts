@@ -7,6 +7,7 @@
  * placement.
  */
 
+import { DrainService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -22,11 +23,13 @@ import type { Feature } from "../../rpc/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
+import { type Drain, drainAnyNode, drainService } from "./drains.ts";
 import { explicitMove, type ExplicitMovesOptions } from "./explicit_moves.ts";
 import { Failback, type FailbackOptions } from "./failback.ts";
 import { handOver } from "./hand_over.ts";
 import { homeService, type HomeServiceOptions } from "./home_service.ts";
 import { Mover } from "./mover.ts";
+import { NodeDrain, type NodeDrainOptions } from "./node_drain.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
 import { transferService } from "./transfer_service.ts";
@@ -93,7 +96,7 @@ export function openTransfers(options: TransfersOptions): Transfers {
 
 export interface MovesOptions {
   identity: NodeIdentity;
-  cluster: Cluster;
+  cluster: Cluster & Pick<NodeDrainOptions, "durable">;
   network: PeerNetwork;
   manager: WorkloadManager;
   placement: Placement;
@@ -108,6 +111,7 @@ export interface MovesOptions {
 export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
+  drain: Drain;
   /**
    * Moves a workload at an operator's request (`hypercore move`). The workload then does not move back to its
    * home node automatically. See {@linkcode explicitMove}.
@@ -151,11 +155,29 @@ export function openMoves(
     apps,
     log,
   });
+  const nodeDrain = new NodeDrain({
+    nodeId,
+    durable: cluster.durable,
+    local,
+    cluster: operations,
+    mover,
+    log,
+  });
   return {
-    start: () => stranded.start(),
-    [Symbol.asyncDispose]: () => stranded[Symbol.asyncDispose](),
+    start() {
+      stranded.start();
+      nodeDrain.start();
+    },
+    async [Symbol.asyncDispose]() {
+      await Promise.all([nodeDrain[Symbol.asyncDispose](), stranded[Symbol.asyncDispose]()]);
+    },
+    peerApis: [peerApi(DrainService, {
+      methods: drainService(nodeDrain),
+      recorded: { drain: { fields: [], isSession: true } },
+    })],
     operations,
     mover,
+    drain: drainAnyNode({ nodeId, nodeDrain, network, states, cluster: operations, mover }),
     explicitMove: explicitMove(mover, { view, apps, volumeRecords }),
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),
   };

@@ -3,7 +3,6 @@ import type { MoveEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { type Lock, waitForLock } from "../../cluster/state/locks.ts";
-import type { OnBehalf } from "../../rpc/principal.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -27,6 +26,11 @@ export const LONGEST_UPTIME_MS = 3_600_000;
 
 /** The public methods of {@linkcode ClusterMoves}. */
 export type MoveOperations = Pick<ClusterMoves, keyof ClusterMoves>;
+
+export interface MoveAllOptions extends MoveOptions {
+  /** Selects the workloads to move, by id. By default, all workloads move. */
+  only?: Pick<ReadonlySet<string>, "has">;
+}
 
 /** Event that reports a step of a move. */
 export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
@@ -221,20 +225,14 @@ export class Mover {
     }
   }
 
-  /** Cordons or uncordons a node. Throws `not-found` if the node is unknown. */
-  async cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void> {
-    await this.#cluster.cordon(node, cordoned, options);
-  }
-
   /**
-   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed", and so are
-   * volumes without a workload (docs/explanations/storage.md). Replicas of global services stop last, because the others may need them.
+   * Tries once to move each workload off a node that is already cordoned. Workloads that cannot be moved stay
+   * and are reported as "failed", and so are volumes without a workload (docs/explanations/storage.md).
+   * Replicas of global services stop last, because the others may need them.
    */
-  async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
-    checkUptime(options);
-    const nodeId = this.#cluster.node(node).id;
-    await this.#cluster.cordon(nodeId, true, options);
+  async *drain(nodeId: string, options: MoveAllOptions): AsyncGenerator<MoveStep> {
     yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
+    options.signal.throwIfAborted();
     yield* this.#unusedVolumes(nodeId, options);
     for (const workload of this.#cluster.on(nodeId).filter(({ replica }) => replica?.isGlobal)) {
       const { id, nodeName: node } = workload;
@@ -258,14 +256,8 @@ export class Mover {
     }
   }
 
-  /**
-   * Moves all workloads off a node that is already cordoned; see {@linkcode drain}. With `only`, moves only
-   * the workloads with these ids.
-   */
-  async *moveAll(
-    nodeId: string,
-    options: MoveOptions & { only?: ReadonlySet<string> },
-  ): AsyncGenerator<MoveStep> {
+  /** Moves all workloads off a node that is already cordoned; see {@linkcode drain}. */
+  async *moveAll(nodeId: string, options: MoveAllOptions): AsyncGenerator<MoveStep> {
     const found = new Set<string>();
     // The groups that have yet to move. The workloads of a group move together.
     const waiting: Movable[][] = [];
@@ -345,7 +337,8 @@ const UNUSED =
   "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
   'or save its data with "hypercore volume export" and then delete it with "volume remove"';
 
-function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
+/** Throws `invalid` if `minUptimeMs` is too long. */
+export function checkUptime({ minUptimeMs = 0 }: Pick<MoveOptions, "minUptimeMs">): void {
   if (minUptimeMs <= LONGEST_UPTIME_MS) return;
   const reason = `a minimum uptime of ${minUptimeMs} ms is more than ${LONGEST_UPTIME_MS} ms`;
   throw new RuntimeError("invalid", `Cannot move workloads: ${reason}`);

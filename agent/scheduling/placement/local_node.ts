@@ -19,7 +19,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { LocalState } from "../../cluster/state/core/contract.ts";
 import { cordonNote } from "../../cluster/state/core/broadcast/state_tracker.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
-import type { DurableState } from "../../cluster/state/durable.ts";
+import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
 import type { Ingress } from "../../network/ingress/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { hasData, namedNode } from "../../spec/directories.ts";
@@ -29,6 +29,7 @@ import type { WorkloadRecord } from "../../workloads/labels.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { PendingMoves } from "./pending_moves.ts";
 import type { SiblingLimit } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
@@ -43,7 +44,7 @@ export interface LocalNodeOptions {
   config: { tags: Readonly<Record<string, string>> };
   core: Pick<ClusterCore, "isStopped" | "localChanged">;
   driver: Pick<CoreDriver, "input">;
-  durable: Pick<DurableState, "isCordoned" | "setCordoned">;
+  durable: Pick<DurableState, "isCordoned" | "cordon" | "uncordon">;
   events: Pick<ClusterEvents, "emit">;
   /** Returns the policy fields of this node's published state. */
   policyContext: () => PolicyContext;
@@ -140,6 +141,7 @@ export interface SourceLease extends AsyncDisposable {
  * workloads, and publishes its own state.
  */
 export class LocalNode {
+  readonly pendingMoves = new PendingMoves(() => this.changed());
   readonly #options: LocalNodeOptions;
   /** Cache of the workload states that this node publishes. An entry is reused until its workload changes. */
   #states = new WeakMap<
@@ -159,6 +161,7 @@ export class LocalNode {
   #isChangeDue = false;
   #isClosed = false;
   #isBeingRemoved = false;
+  #uncordoned = new AbortController();
 
   constructor(options: LocalNodeOptions) {
     this.#options = options;
@@ -166,6 +169,11 @@ export class LocalNode {
 
   get isCordoned(): boolean {
     return this.#isClosed || this.#options.durable.isCordoned;
+  }
+
+  /** Aborts when this node is next uncordoned. */
+  get uncordoned(): AbortSignal {
+    return this.#uncordoned.signal;
   }
 
   /** Whether this machine is shutting down. */
@@ -203,16 +211,33 @@ export class LocalNode {
   }
 
   /**
-   * Cordons or uncordons this node. The setting persists across restarts. When cordoning, resolves only after
+   * Cordons this node, and stores `drain` if it is given. Both persist across restarts. Resolves only after
    * ingress has been handed over to another node.
    */
-  async setCordoned(cordoned: boolean): Promise<void> {
+  async cordon(drain?: StoredDrain): Promise<void> {
+    const { durable, entry } = this.#options;
+    const wasCordoned = durable.isCordoned;
+    if (!wasCordoned || drain !== undefined) await durable.cordon(drain);
+    if (wasCordoned) return;
+    this.#announceCordon();
+    await entry.handOver();
+  }
+
+  /** Lets this node accept workloads again, and cancels its drain. */
+  async uncordon(): Promise<void> {
+    const { durable } = this.#options;
+    if (!durable.isCordoned) return;
+    await durable.uncordon();
+    const uncordoned = this.#uncordoned;
+    this.#uncordoned = new AbortController();
+    uncordoned.abort(new RuntimeError("precondition", "the node was uncordoned meanwhile"));
+    this.#announceCordon();
+  }
+
+  #announceCordon(): void {
     const { nodeName, durable, events } = this.#options;
-    if (cordoned === durable.isCordoned) return;
-    await durable.setCordoned(cordoned);
-    events.emit(nodeName, { case: "note", value: cordonNote(nodeName, cordoned) });
+    events.emit(nodeName, { case: "note", value: cordonNote(nodeName, durable.isCordoned) });
     this.changed();
-    if (cordoned) await this.#options.entry.handOver();
   }
 
   /** Returns this node's offer to run a workload. Throws the reason if the node refuses. */
@@ -419,11 +444,14 @@ export class LocalNode {
     const isAdopted = replica !== undefined;
     const notice = this.#options.manager.restoreNotice(workload);
     const mirrored = this.#options.manager.isMirrored(workload);
+    const pendingMove = this.pendingMoves.of(workload.id);
     const isCurrent = cached?.version === version && cached.record === record && cached.proof === proof &&
-      cached.isAdopted === isAdopted && cached.notice === notice && cached.state.mirrored === mirrored;
+      cached.isAdopted === isAdopted && cached.notice === notice && cached.state.mirrored === mirrored &&
+      cached.state.pendingMove === pendingMove;
     if (isCurrent) return cached.state;
     const state = workloadState(workload, this.#options.manager.url(workload), notice);
     state.mirrored = mirrored;
+    state.pendingMove = pendingMove;
     // If a standalone workload was converted to an application, publish it as a replica of that application.
     // Clear the workload's name, because the name now belongs to the application's service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });

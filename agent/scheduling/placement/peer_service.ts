@@ -111,7 +111,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     findSources: async ({ paths, application }) => ({ paths: await manager.findSources(paths, application) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
-      await local.setCordoned(cordoned);
+      await (cordoned ? local.cordon() : local.uncordon());
       return {};
     },
     lock({ key, token, holder, leaseMs, nodeId }) {

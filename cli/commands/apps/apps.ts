@@ -69,7 +69,11 @@ function overview(applications: readonly AppState[]): string {
       ];
     }),
   );
-  return table + formatLines([...volumeLines(applications), ...applications.flatMap(imageLines)]);
+  return table + formatLines([
+    ...applications.flatMap(({ pendingMoves }) => pendingMoves),
+    ...volumeLines(applications),
+    ...applications.flatMap(imageLines),
+  ]);
 }
 
 function statusText(
@@ -134,6 +138,7 @@ function details(
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
     ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
+    ...application.pendingMoves,
     ...volumeLines([application]),
     ...operations,
     ...imageLines(application),
@@ -180,7 +185,8 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
 }
 
 function appJson(
-  { name, revision, status, problem, troubles, services, revisions, urls, copies, home }: AppState,
+  { name, revision, status, problem, troubles, services, revisions, urls, copies, home, pendingMoves }:
+    AppState,
 ) {
   return {
     name,
@@ -188,6 +194,7 @@ function appJson(
     status,
     problem: problem || undefined,
     troubles: troubles.length > 0 ? troubles : undefined,
+    pendingMoves: pendingMoves.length > 0 ? pendingMoves : undefined,
     urls,
     copies: copies || undefined,
     home: home && {

@@ -1,6 +1,8 @@
+import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { MOVING, showProgress } from "../../client/operations.ts";
@@ -36,21 +38,43 @@ export async function cordon(
 }
 
 /**
- * Runs `hypercore node drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if a workload
- * or volume stays.
+ * Runs `hypercore node drain NODE`. Follows the node's first attempt to move each workload, and exits with 1
+ * if a workload or volume stays. An interrupt ends the command, but not the drain.
  */
-export function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
+export async function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  return follow(
-    api.client(ClusterAdminService).drain({ node, minUptimeMs: options.minUptime }, { timeoutMs: 0 }),
-    {
-      action: `Cannot drain "${node}"`,
-      done: `Node ${node} is drained. To let it accept workloads again, run: hypercore node uncordon ${node}`,
-      api,
-      json: options.json,
-    },
-    io,
-  );
+  const action = `Cannot drain "${node}"`;
+  const uncordon = `hypercore node uncordon ${node}`;
+  using interrupt = untilInterrupted(io);
+  let isStored: boolean | undefined;
+  async function* steps() {
+    const request = { node, minUptimeMs: options.minUptime };
+    try {
+      for await (const step of api.client(ClusterAdminService).drain(request, interrupt.callOptions)) {
+        isStored = step.isStored;
+        yield step;
+      }
+    } catch (error) {
+      // The drain itself has ended, because the node was uncordoned.
+      if (ConnectError.from(error).code === Code.FailedPrecondition) isStored = undefined;
+      throw error;
+    }
+  }
+  try {
+    const done = `Node ${node} is drained. To let it accept workloads again, run: ${uncordon}`;
+    return await follow(steps(), { action, done, api, json: options.json }, io);
+  } catch (error) {
+    if (!(error instanceof CommandError)) throw error;
+    const failure = interrupt.error(action, () => error);
+    if (isStored === undefined && !interrupt.signal.aborted) throw failure;
+    const outlook = isStored === false
+      ? `The drain has ended, and ${node} stays cordoned`
+      : `The drain ${
+        isStored ? "continues" : "may continue"
+      } while workloads are left; see "hypercore check"`;
+    const text = `${failure.message}. ${outlook}. To let ${node} keep and accept workloads, run: ${uncordon}`;
+    throw new CommandError(text, failure.code, { cause: error });
+  }
 }
 
 /** Runs `hypercore move ID [--to NODE]`. */

@@ -58,6 +58,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       </div>
       {app && <Urls urls={app.urls} />}
       {problem && <p class="problem" role="alert">{problem}</p>}
+      {app?.pendingMoves.map((text) => <p key={text}>{text}</p>)}
       {app && <ProblemList cluster={cluster} application={app.name} />}
       {app && (
         <>

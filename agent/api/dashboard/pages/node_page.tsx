@@ -129,7 +129,10 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
           return `${name} is drained`;
         }}
       >
-        <p>The workloads move to other nodes. The node accepts no new workloads until you uncordon it.</p>
+        <p>
+          The workloads move to other nodes, even if you close this page. The node accepts no new workloads
+          until you uncordon it.
+        </p>
       </ActionButton>
     </>
   );

@@ -70,5 +70,5 @@ export function keptDataFinding(application: string, volumes: readonly Inventory
  * node). Its status is `ok`, because they can serve from other nodes.
  */
 export function absenceFinding(application: string, text: string): Finding {
-  return { status: "ok", topic: "home", subject: application, text, remedy: "" };
+  return { status: "ok", topic: "home", subject: application, text, remedy: "", isNote: true };
 }

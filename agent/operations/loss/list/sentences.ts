@@ -31,6 +31,7 @@ const TOPICS = {
     "tunnel",
     "network",
     "firewall",
+    "move",
   ],
   application: ["application", "replicas", "rollout", "folder", "home", "data"],
   workload: ["workload"],

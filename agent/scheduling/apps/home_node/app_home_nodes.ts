@@ -70,7 +70,7 @@ export class AppHomeNodes {
       const time = homes.isMovedAway({ home, group })
         ? `with ${failbackAdvice}`
         : returnText(group, failbackAdvice);
-      return `${group.name} moves back to its home node ${home.node} ${time}`;
+      return `${application}/${group.name} moves back to its home node ${home.node} ${time}`;
     });
   }
 

@@ -196,7 +196,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
    * "node", "application" or "workload" for what happens if a node dies. Otherwise the subject of
    * the problem, for example "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
-   * "restore", "volume", "data", "folder", "mount", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
+   * "restore", "volume", "data", "folder", "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule",
    * "settings", "suspended", "limit", "missing", "revoked" or "policy".
    *
    * @generated from field: string topic = 2;

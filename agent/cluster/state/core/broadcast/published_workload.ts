@@ -36,6 +36,8 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
     lastSleep: given.lastSleep.slice(0, MAX_REASON_LENGTH),
     stall: given.stall && { ...given.stall, reason: given.stall.reason.slice(0, MAX_REASON_LENGTH) },
+    pendingMove: given.pendingMove &&
+      { ...given.pendingMove, reason: given.pendingMove.reason.slice(0, MAX_REASON_LENGTH) },
     sourceRequest: source && publishedRequest(source),
     requestIsCut: given.requestIsCut || hasSecrets(source),
   });

@@ -1,0 +1,29 @@
+import { pendingMoveSentences, withPendingMoves } from "../../../cluster/state/core/pending_move_text.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import type { Finding } from "./finding.ts";
+
+/** Maximum number of different reasons that one finding names. */
+export const MAX_MOVE_REASONS = 3;
+
+/**
+ * Returns a finding for each node that workloads are to leave. It is a warning if a move is blocked, and a
+ * note while all moves make progress.
+ */
+export function moveFindings(instances: readonly ListedInstance[]): Finding[] {
+  const keyOf = ({ nodeId, workload }: ListedInstance) => `${nodeId} ${workload.pendingMove!.cause}`;
+  return Array.from(Map.groupBy(withPendingMoves(instances), keyOf).values(), (pending): Finding => {
+    const [{ nodeName, workload: { pendingMove } }] = pending;
+    const blocked = pending.filter(({ workload }) => workload.pendingMove!.isBlocked);
+    const sentences = pendingMoveSentences(blocked.length > 0 ? blocked : pending);
+    const omitted = sentences.length - MAX_MOVE_REASONS;
+    const shown = sentences.slice(0, MAX_MOVE_REASONS);
+    if (omitted > 0) shown.push(`${omitted} more moves wait for other reasons`);
+    const line = { topic: "move", subject: nodeName, aspect: pendingMove!.cause, text: shown.join("; ") };
+    if (blocked.length === 0) return { ...line, status: "ok", isNote: true, remedy: "" };
+    const remedy = pendingMove!.cause === "drain"
+      ? `correct the cause and run "hypercore node drain ${nodeName}" again, ` +
+        `or cancel the drain with "hypercore node uncordon ${nodeName}"`
+      : `correct the cause on ${nodeName}, or on another node that has a copy of the volumes`;
+    return { ...line, status: "warning", remedy };
+  });
+}
