@@ -25,7 +25,9 @@ import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { HOW_TO_UNTIE, tieText } from "../../spec/home/home_text.ts";
 
 /** Maximum wait for the first successful health check of a moved workload, in milliseconds. */
@@ -65,6 +67,7 @@ export interface ClusterMovesOptions {
   local: Pick<LocalNode, "cordon" | "uncordon">;
   states: Pick<StateFetcher, "catchUp" | "refresh">;
   evictions: Pick<Evictions, "awaitRoutes" | "evict">;
+  takeovers: Pick<Takeovers, "heldElsewhere">;
   identity: NodeIdentity;
 }
 
@@ -271,10 +274,18 @@ export class ClusterMoves {
     return volumes.filter(({ path, copies }) => path !== "" || copies.length > 0);
   }
 
-  /** Returns the complete spawn request of a workload, including secrets. */
+  /**
+   * Returns the complete spawn request of a workload, including secrets. Throws `precondition` for a workload
+   * of this node that an interrupted move has separated from its volumes; see stranded_workloads.ts.
+   */
   async request({ id, nodeId }: Movable, { signal, by }: MoveOptions): Promise<VmSpawnRequest> {
-    const { nodeId: selfId, manager, network } = this.#options;
-    if (nodeId === selfId) return manager.get(id).record.request;
+    const { nodeId: selfId, manager, network, takeovers } = this.#options;
+    if (nodeId === selfId) {
+      const workload = manager.get(id);
+      const { request } = workload.record;
+      if (!awaitsSuccessor(workload) || takeovers.heldElsewhere(request).length === 0) return request;
+      throw refusal(id, "precondition", "an interrupted move must first be finished or undone");
+    }
     const { request } = await network.peer(nodeId).fetchRequest({ id }, {
       signal,
       headers: onBehalfOf(by),

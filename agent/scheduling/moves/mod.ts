@@ -141,6 +141,7 @@ export function openMoves(
     local,
     states,
     evictions,
+    takeovers,
     identity,
   });
   const mover = new Mover(operations, new SetMoves({ core, locks, otherMembers }));

@@ -7,6 +7,7 @@ import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";
 import { OF_DAMAGE, removeKeptCopies } from "./damage_faults.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
+import { blockDrain, interruptDrains } from "./drains.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_DEPENDENCIES } from "./dependency_faults.ts";
 import { OF_ELIGIBILITY } from "./eligibility_faults.ts";
@@ -422,6 +423,8 @@ const OPERATIONS = {
   },
   "moves of the database are interrupted": { maxWaitMs: Infinity, story: interruptDatabaseMoves },
   "moves of a web server are interrupted": { maxWaitMs: Infinity, story: interruptWebMoves },
+  "drains are interrupted": { maxWaitMs: Infinity, story: interruptDrains },
+  "a drain finds no node, and is canceled or completes later": { ...PLANNED, story: blockDrain },
   "restores are interrupted": { maxWaitMs: Infinity, story: interruptRestores },
   "the holder shuts down": {
     ...PLANNED,

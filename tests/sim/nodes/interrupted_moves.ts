@@ -9,7 +9,7 @@ import { CALM_MS, type World } from "./world.ts";
 /** Number of interrupted moves in a round. */
 const MOVES = 3;
 /** Number of events of all machines in which a move takes its steps. Most steps are too brief for a random time to hit them. */
-const [DATABASE_EVENTS, WEB_EVENTS] = [600, 300];
+export const [DATABASE_EVENTS, WEB_EVENTS] = [600, 300];
 /** Time after which the lock of an interrupted move has expired, milliseconds. */
 const UNLOCKED_MS = 30_000;
 /** Interval at which the web server's instances and routes are checked, milliseconds. */
@@ -69,7 +69,8 @@ async function interrupt(world: World, maxEvents: number): Promise<void> {
   await world.heal({ allowsExtraCopy: true });
 }
 
-function hostsOf({ machines }: World, image: string): Machine[] {
+/** Returns the machines that have a container of `image`. */
+export function hostsOf({ machines }: World, image: string): Machine[] {
   return machines.filter(({ containers }) => containers.has(image));
 }
 

@@ -35,6 +35,10 @@ Deno.test("a database that needs two of three copies keeps the healthy ones", as
   ]);
 });
 
+Deno.test("a drain says what it waits for, and outlives its command and any agent", async () => {
+  await survive(0, ["a drain finds no node, and is canceled or completes later", "drains are interrupted"]);
+});
+
 Deno.test("a home node fails back at once after a planned reboot, and only then", async () => {
   await survive(0, [
     "the machines are rebooted by the guide, and the home gets the database back at once",
