@@ -299,6 +299,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
       mover: moves.mover,
       sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
       placer: placement.placer,
+      pendingMoves: placement.local.pendingMoves,
       apps,
       note,
       log,

@@ -19,7 +19,9 @@ import type { StartFailure } from "../../workloads/start_failures.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { Eligibility } from "../placement/eligibility.ts";
 import { type PlacementCandidate, placementCandidates } from "../placement/offer_ranking.ts";
+import type { MoveDelay, PendingMoves } from "../placement/pending_moves.ts";
 import type { Placer } from "../placement/placer.ts";
+import { refusalPrefix } from "./cluster_moves.ts";
 import type { Mover } from "./mover.ts";
 
 /** How often to look for workloads that keep failing to start on this node, in milliseconds. */
@@ -50,6 +52,8 @@ const AFTER_FAILED_MOVE = { firstMs: 2 * RETRY_MS, maxMs: 600_000 };
  */
 const RECOVERED_MS = 20_000;
 
+const NO_ELIGIBLE_MIRROR = "it waits for another node that has a copy in sync, and can start it";
+
 export interface FailedStartsOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes" | "list" | "isStopped">;
@@ -61,6 +65,7 @@ export interface FailedStartsOptions {
   /** Moves volumes without a workload to the node with the id `to`. */
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
   placer: Pick<Placer, "putBack">;
+  pendingMoves: Pick<PendingMoves, "set">;
   apps: {
     /** Returns whether a replica is supposed to be running. False while a rollout is in progress. */
     shouldServe(application: string, id: string): boolean;
@@ -89,6 +94,8 @@ export class FailedStarts implements AsyncDisposable {
    * not tried again before `untilMs`, in monotonic milliseconds.
    */
   readonly #failedMoves = new Map<string, { count: number; untilMs: number }>();
+  /** Why each workload that fails to start has not moved yet, by workload id. */
+  readonly #delays = new Map<string, MoveDelay>();
   #running: Promise<unknown> | undefined;
 
   constructor(options: FailedStartsOptions) {
@@ -106,7 +113,7 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   async #watch(): Promise<void> {
-    const { manager: { startFailures } } = this.#options;
+    const { manager: { startFailures }, pendingMoves } = this.#options;
     while (await nextTick(POLL_MS, this.#closing.signal)) {
       for (const [key, { untilMs }] of this.#attempts) {
         if (untilMs < performance.now()) this.#attempts.delete(key);
@@ -122,6 +129,8 @@ export class FailedStarts implements AsyncDisposable {
           this.#attempt(volumes[0], () => this.#passOn(volumes, failure));
         }
       }
+      for (const id of this.#delays.keys()) if (!startFailures.has(id)) this.#delays.delete(id);
+      pendingMoves.set("failed-starts", this.#delays);
     }
   }
 
@@ -194,6 +203,11 @@ export class FailedStarts implements AsyncDisposable {
       workloadId;
     const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];
     const target = await this.#eligibleMirror(volumes, { request, without: nodeIds });
+    if (target === undefined) {
+      const delay = { reason: NO_ELIGIBLE_MIRROR, isBlocked: true };
+      // Keep the reason for a failed move, during the backoff that follows that move.
+      this.#delays.getOrInsert(workloadId, delay);
+    }
     if (target === undefined || !startFailures.has(workloadId)) return;
     await this.#store(first, { revision, nodeIds });
     note(
@@ -203,6 +217,11 @@ export class FailedStarts implements AsyncDisposable {
       await this.#move(volumes, target.id);
       startFailures.forget(workloadId);
     } catch (error) {
+      const failure = reasonOf(error).replace(refusalPrefix(workloadId), "");
+      this.#delays.set(workloadId, {
+        reason: `the move to ${target.name} has failed: ${failure}`,
+        isBlocked: true,
+      });
       const key = `${first.id} ${target.id}`;
       const count = this.#failedMoves.get(key)?.count ?? 0;
       this.#failedMoves.set(key, {

@@ -43,6 +43,7 @@ async function targetsOf(phase: Workload["phase"], failedStart?: FailedStart): P
         throw new Error("the port is taken");
       },
     },
+    pendingMoves: { set() {} },
     note() {},
     log: { warn() {} },
   }));

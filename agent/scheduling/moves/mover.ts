@@ -28,8 +28,10 @@ export const LONGEST_UPTIME_MS = 3_600_000;
 export type MoveOperations = Pick<ClusterMoves, keyof ClusterMoves>;
 
 export interface MoveAllOptions extends MoveOptions {
-  /** Selects the workloads to move, by id. By default, all workloads move. */
-  only?: Pick<ReadonlySet<string>, "has">;
+  /** Ids of the only workloads to move. By default, all workloads move. */
+  only?: ReadonlySet<string>;
+  /** Ids of workloads that stay, and are not reported. */
+  except?: ReadonlySet<string>;
 }
 
 /** Event that reports a step of a move. */
@@ -263,7 +265,7 @@ export class Mover {
     const waiting: Movable[][] = [];
     const look = () => {
       const others = this.#cluster.on(nodeId).filter(({ id, replica }) =>
-        !replica?.isGlobal && !found.has(id) && (options.only?.has(id) ?? true)
+        !replica?.isGlobal && !found.has(id) && (options.only?.has(id) ?? true) && !options.except?.has(id)
       );
       for (const { id } of others) found.add(id);
       waiting.push(...Map.groupBy(others, ({ groupKey }) => groupKey).values());

@@ -125,9 +125,9 @@ export class NodeDrain implements AsyncDisposable {
     using scope = new AbortScope([this.#closing.signal, local.uncordoned]);
     const before = new Map(this.#remaining().map(({ id, generation }) => [id, generation]));
     const started = new Set<string>();
-    const only = { has: (id: string) => !this.#hasFailedTooOften(id) };
+    const except = new Set(before.keys().filter((id) => this.#hasFailedTooOften(id)));
     this.#delayAll("it waits for other moves");
-    for await (const step of mover.drain(nodeId, { ...drain, only, signal: scope.signal })) {
+    for await (const step of mover.drain(nodeId, { ...drain, except, signal: scope.signal })) {
       if (scope.signal.aborted) continue;
       if (step.step === "started") started.add(step.id!);
       this.#record(step);
@@ -138,7 +138,7 @@ export class NodeDrain implements AsyncDisposable {
     scope.signal.throwIfAborted();
     const remaining = this.#remaining();
     for (const { id, generation } of remaining) {
-      if (!only.has(id) || !before.has(id)) continue;
+      if (except.has(id) || !before.has(id)) continue;
       if (started.has(id) || generation !== before.get(id)) this.#countFailedStart(id);
     }
     if (remaining.length === 0) await durable.finishDrain(drain);

@@ -32,8 +32,8 @@ function scene(steps: string[], stored?: StoredDrain) {
     },
     cluster: { on: () => node.ids.map((id) => ({ id, generation: 1 })) },
     mover: {
-      async *drain(_nodeId, { only, signal }): AsyncGenerator<MoveStep> {
-        if (!node.ids.some((id) => only!.has!(id))) return;
+      async *drain(_nodeId, { except, signal }): AsyncGenerator<MoveStep> {
+        if (node.ids.every((id) => except!.has!(id))) return;
         node.attempts++;
         for (const step of node.steps) {
           await sleep(STEP_MS, signal as AbortSignal);

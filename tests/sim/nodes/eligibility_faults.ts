@@ -49,6 +49,10 @@ export const OF_ELIGIBILITY = {
         const tries = each.containers.failedStarts;
         assert(tries === Number(world.database.copies.includes(each)), `${each.name} has had ${tries} tries`);
       }
+      assert.match(
+        (await third.run("apps shop")).out,
+        /db.1 must still leave n\d, where starts keep failing: /,
+      );
       for (const { containers } of world.machines) containers.failsStarts = false;
       await untilServing(world);
       // Otherwise the next round would begin with the longest backoff of restarts.
