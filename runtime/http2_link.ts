@@ -13,10 +13,10 @@ export interface Http2LinkOptions {
   /** Ping timeout, after which the connection is closed; 15 s by default. */
   pingTimeoutMs?: number;
   /**
-   * Gives selected calls more time after a ping has timed out. Calls whose HTTP path is in `paths` wait `ms`
+   * Gives selected calls more time after a ping has timed out. Calls that `appliesTo` selects wait `ms`
    * longer before they fail, and continue if the peer answers the ping in that time.
    */
-  grace?: { paths: ReadonlySet<string>; ms: number };
+  grace?: { appliesTo(path: string, headers: http2.OutgoingHttpHeaders): boolean; ms: number };
   /**
    * Time in milliseconds after which an HTTP/2 connection without calls is closed. By default, idle
    * connections stay open.
@@ -49,8 +49,8 @@ const DEFAULT_PING_TIMEOUT_MS = 15_000;
 export class Http2Link {
   readonly #session: http2.ClientHttp2Session;
   readonly #options: Http2LinkOptions;
-  /** The calls in flight, with their paths. */
-  readonly #streams = new Map<http2.ClientHttp2Stream, string>();
+  /** The calls in flight, and whether each has a grace period after a ping timeout. */
+  readonly #streams = new Map<http2.ClientHttp2Stream, { hasGrace: boolean }>();
   #isRetired = false;
   #aliveMs = performance.now();
   #pingTimer: ReturnType<typeof setTimeout> | undefined;
@@ -113,7 +113,7 @@ export class Http2Link {
       if (this.#streams.size === 0 && this.isOpen) this.#rest();
       throw error;
     }
-    this.#streams.set(stream, path);
+    this.#streams.set(stream, { hasGrace: this.#options.grace?.appliesTo(path, headers) ?? false });
     if (this.#streams.size === 1) {
       this.#session.ref();
       clearTimeout(this.#idleTimer);
@@ -214,9 +214,9 @@ export class Http2Link {
    */
   #failCalls(error: Error): void {
     const { grace } = this.#options;
-    if (!grace || !this.#streams.values().some((path) => grace.paths.has(path))) return this.destroy(error);
+    if (!grace || !this.#streams.values().some(({ hasGrace }) => hasGrace)) return this.destroy(error);
     this.retire();
-    for (const [stream, path] of this.#streams) if (!grace.paths.has(path)) stream.destroy(error);
+    for (const [stream, { hasGrace }] of this.#streams) if (!hasGrace) stream.destroy(error);
     this.#graceTimer ??= setTimeout(() => this.destroy(error), grace.ms);
   }
 }

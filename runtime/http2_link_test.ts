@@ -163,7 +163,7 @@ for (const isStall of [true, false]) {
     const link = await Http2Link.connect("http://localhost", () => net.connect(there.path), {
       pingIntervalMs: 1_000,
       pingTimeoutMs: 100,
-      grace: { paths: new Set(["/echo"]), ms: 500 },
+      grace: { appliesTo: (path) => path === "/echo", ms: 500 },
     });
     const echo = await link.request("POST", "/echo", {}), other = await link.request("POST", "/", {});
     const assertFailsAfter = async (stream: http2.ClientHttp2Stream, ms: number) => {

@@ -9,6 +9,7 @@ import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts"
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { startPeer, type TestPeer, type TestPeerOptions } from "./testing.ts";
+import { WITH_GRACE } from "./session.ts";
 import { until } from "../../../tests/support/until.ts";
 
 type Peer = Partial<ServiceImpl<typeof PeerService>>;
@@ -170,7 +171,7 @@ Deno.test("an unresponsive peer is detected by pings on both sides", async () =>
   await assert.rejects(a.peers.client(WorkloadService, "b").inspect({}), is("precondition", /inspect/));
 });
 
-Deno.test("commands, connections and backups of users outlast a missed ping, but not a lasting silence", async () => {
+Deno.test("commands, backups and moves outlast a missed ping, but not a lasting silence", async () => {
   using time = new FakeTime();
   const cluster = new Cluster();
   let served = 0, failed = 0;
@@ -195,11 +196,12 @@ Deno.test("commands, connections and backups of users outlast a missed ping, but
     Array.fromAsync<unknown>(call(createAsyncIterable([{}])))
   );
   const { create, restore } = a.peers.client(BackupService, "b");
-  const unary = [execSync({}), create({}), restore({})];
+  const marked = a.peers.client(PeerService, "b").cordon({}, { headers: { [WITH_GRACE]: "1" } });
+  const unary = [execSync({}), create({}), restore({}), marked];
   const [ordinary, ...patient] = [a.peers.client(PeerService, "b").cordon({}), ...unary, ...streams].map(
     fails,
   );
-  await until("all calls are served", () => served === 7);
+  await until("all calls are served", () => served === 8);
   wire.cut();
   await Promise.all([ordinary, time.tick(100 + ANSWER_MS)]);
   await time.tick(20_000);

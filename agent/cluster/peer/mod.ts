@@ -14,3 +14,4 @@ export { type Observe, PeerMetrics, type PeerObservation } from "./metrics.ts";
 export { type PeerLocation, PeerNetwork } from "./network.ts";
 export { type PeerHandlers, PeerPort, type PeerPortOptions } from "./port.ts";
 export { PeerServer, type PeerServerOptions } from "./server.ts";
+export { WITH_GRACE } from "./session.ts";

@@ -1,5 +1,7 @@
 import type http2 from "node:http2";
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2_link.ts";
 import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
@@ -21,18 +23,29 @@ export const KEY_GONE = 421;
 
 const { exec, execSync, attach, forwardPort } = WorkloadService.method;
 const { create, restore } = BackupService.method;
+const { describe, read, hold } = TransferService.method;
+const { prepare, release } = CopyService.method;
 
 /**
- * RPC methods whose calls get a grace period of `ms` milliseconds when the other node misses a keepalive
- * ping. Some of these calls cannot be repeated. The others run for hours, and may themselves cause the load
- * that delays the ping. All other calls fail as soon as the ping times out.
+ * RPC methods whose calls always get a grace period after a missed ping. Some of these calls cannot be
+ * repeated. Others run for hours, and may themselves cause the load that delays the ping. The rest fetch the
+ * volumes of a move, which would fail with them.
+ */
+const GRACE_PATHS = new Set(
+  [exec, execSync, attach, forwardPort, create, restore, describe, read, hold, prepare, release]
+    .map(({ parent, name }) => `/${parent.typeName}/${name}`),
+);
+
+/** Request header that gives a call of any method a grace period after a missed ping. The server ignores it. */
+export const WITH_GRACE = "hypercore-grace";
+
+/**
+ * Selects the calls that get a grace period of `ms` milliseconds when the other node misses a keepalive ping.
+ * All other calls fail as soon as the ping times out.
  */
 const GRACE = {
-  paths: new Set(
-    [exec, execSync, attach, forwardPort, create, restore].map(({ parent, name }) =>
-      `/${parent.typeName}/${name}`
-    ),
-  ),
+  appliesTo: (path: string, headers: http2.OutgoingHttpHeaders) =>
+    GRACE_PATHS.has(path) || WITH_GRACE in headers,
   ms: 25_000,
 };
 

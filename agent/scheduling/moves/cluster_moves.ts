@@ -18,6 +18,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { Evictions } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
+import { callWithGrace, NodeWatch } from "../placement/node_watch.ts";
 import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
 import { dataPaths, howToLeave, pinnedDirectories } from "../../spec/directories.ts";
@@ -317,6 +318,7 @@ export class ClusterMoves {
       exclude: new Set([nodeId]),
       to,
       dataFrom: nodeId,
+      isMove: true,
       isSetMember,
       companions: groupMembersOf(companions),
       groupMemberRequests: companions?.map(({ request }) => request),
@@ -361,6 +363,8 @@ export class ClusterMoves {
   ): Promise<void> {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
+      // A failover may have brought the workload back already.
+      if (dataFrom === to) return;
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
       // Find which of the workloads that move together with this one are currently on the source node. Check
       // at each attempt, because their application's controller can start them on that node at any time.
@@ -368,6 +372,7 @@ export class ClusterMoves {
       try {
         await this.#options.placer.putBack(request, {
           ...start,
+          isMove: true,
           isSetMember,
           companions: groupMembersOf(there),
         });
@@ -391,10 +396,7 @@ export class ClusterMoves {
     // Do nothing if the workload was stopped, or already exists on the target node. After a long wait, the
     // application's controller may have started it there.
     if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
-    const found = this.#options.core.find(id);
-    const known = found.kind === "found"
-      ? found.instances.map(({ workload }) => Number(workload.generation))
-      : [];
+    const known = this.#instances(id).map(({ workload }) => Number(workload.generation));
     const start = {
       id,
       to,
@@ -404,14 +406,14 @@ export class ClusterMoves {
       signal,
       by,
     };
-    await this.#options.placer.putBack(request, start);
+    await this.#options.placer.putBack(request, { ...start, isMove: true });
     await this.#catchUp(to);
   }
 
   /**
    * Waits until the new instances of a group's workloads are healthy or, without a health check, have run for
    * `minUptimeMs`. Returns the reason if one fails to. A few restarts are tolerated, because a workload may
-   * start before another one that it needs.
+   * start before another one that it needs. Throws `unavailable` if their node fails.
    */
   async groupHealthFailure(
     members: readonly Member[],
@@ -421,8 +423,9 @@ export class ClusterMoves {
     /** When each run of a workload was first seen, by workload id and generation. */
     const seenMs = new Map<string, number>();
     const firstRestarts = new Map<string, number>();
+    const watch = new NodeWatch(this.#options.core, nodeId);
     for (;;) {
-      if (this.#options.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
+      await this.#awaitReachable(watch, { workloads: members, nodeId, signal });
       let pending: string | undefined;
       for (const { id, name } of members.filter(({ id }) => !this.isStopped(id))) {
         const workload = this.#instance(id, nodeId)?.workload;
@@ -490,18 +493,19 @@ export class ClusterMoves {
     { nodeId, minUptimeMs, signal }: WatchOptions,
   ): Promise<string | undefined> {
     const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
+    const watch = new NodeWatch(this.#options.core, nodeId);
     let wasSeen = false;
     while (performance.now() < endMs) {
+      if (watch.check() === "lost") return "the node is unreachable";
       const instance = this.#instance(id, nodeId);
-      if (instance !== undefined) {
-        const { workload, isLive } = instance;
-        if (!isLive) return "the node is unreachable";
+      if (instance?.isLive) {
+        const { workload } = instance;
         if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
         // Count a job that has completed as a success. It can complete before its first health check.
         if (isServing(workload) || workload.status === "completed") return undefined;
         if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
         wasSeen = true;
-      } else if (wasSeen || this.isStopped(id)) return "it was stopped";
+      } else if ((wasSeen && instance === undefined) || this.isStopped(id)) return "it was stopped";
       await sleep(HEALTH_POLL_MS, signal);
     }
     return "no health check has passed in time";
@@ -509,18 +513,19 @@ export class ClusterMoves {
 
   /**
    * Watches a new instance without a health check for `minUptimeMs`. Returns the reason if its process exits
-   * during that time, otherwise undefined.
+   * during that time, otherwise undefined. Throws `unavailable` if the instance's node fails.
    */
   async crash(
     { id, restarts }: Movable,
     { nodeId, minUptimeMs, signal }: WatchOptions,
   ): Promise<string | undefined> {
     const endMs = performance.now() + minUptimeMs;
+    const watch = new NodeWatch(this.#options.core, nodeId);
     while (performance.now() < endMs) {
+      await this.#awaitReachable(watch, { workloads: [{ id }], nodeId, signal });
       if (this.isStopped(id)) return "it was stopped";
-      const { workload, isLive } = this.#instance(id, nodeId) ?? {};
+      const workload = this.#instance(id, nodeId)?.workload;
       if (workload !== undefined) {
-        if (!isLive) return "the node is unreachable";
         // Stop watching the moved workload for an early crash if it has completed, or if it has a health
         // check. That check has already passed on the new node, before the volumes were handed over.
         if (workload.health !== "" || workload.status === "completed") return undefined;
@@ -531,11 +536,48 @@ export class ClusterMoves {
     }
   }
 
+  /**
+   * Waits while the node that has taken over these workloads is unreachable. Throws `unavailable` if the node
+   * stays unreachable, or if one of the workloads has failed over to another node. The move must then leave
+   * the workloads to the failover.
+   */
+  async #awaitReachable(
+    watch: NodeWatch,
+    { workloads, nodeId, signal }: {
+      workloads: readonly { id: string }[];
+      nodeId: string;
+      signal: AbortSignal;
+    },
+  ): Promise<void> {
+    for (;;) {
+      const state = watch.check();
+      const hasFailedOver = watch.wasUnreachable && workloads.some(({ id }) => this.#isReplaced(id, nodeId));
+      if (state === "lost" || hasFailedOver) {
+        const name = this.#options.view.nodeName(nodeId);
+        const hint = `"hypercore list" shows where the workloads are running now`;
+        throw new RuntimeError(
+          "unavailable",
+          `Cannot finish the move to node "${name}": it became unreachable; ${hint}`,
+        );
+      }
+      if (state === "reachable") return;
+      await sleep(HEALTH_POLL_MS, signal);
+    }
+  }
+
+  /** Returns whether another node has a newer instance of a workload than the node `nodeId`. */
+  #isReplaced(id: string, nodeId: string): boolean {
+    const generation = this.#instance(id, nodeId)?.workload.generation ?? 0n;
+    return this.#instances(id).some(({ workload }) => workload.generation > generation);
+  }
+
   #instance(id: string, nodeId: string): ListedInstance | undefined {
+    return this.#instances(id).find((instance) => instance.nodeId === nodeId);
+  }
+
+  #instances(id: string): readonly ListedInstance[] {
     const found = this.#options.core.find(id);
-    return found.kind === "found"
-      ? found.instances.find((instance) => instance.nodeId === nodeId)
-      : undefined;
+    return found.kind === "found" ? found.instances : [];
   }
 
   async #catchUp(nodeId: string): Promise<void> {
@@ -553,15 +595,20 @@ export class ClusterMoves {
       remainingNodeId?: string;
     },
   ): Promise<boolean> {
-    const { nodeId: selfId, core, network, identity } = this.#options;
+    const { nodeId: selfId, core, view, network, identity } = this.#options;
     const request = { id, generation: BigInt(generation), remainingNodeId };
     if (nodeId !== selfId) {
       const command = { call: "PeerService/Evict", id, generation, to: nodeId } as const;
-      const { stopped } = await network.peer(nodeId).evict(request, {
-        signal,
-        timeoutMs: EVICT_MS,
-        headers: { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) },
-      });
+      const signed = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };
+      const { stopped } = await callWithGrace(
+        ({ signal, headers }) =>
+          network.peer(nodeId).evict(request, {
+            signal,
+            timeoutMs: EVICT_MS,
+            headers: { ...headers, ...signed },
+          }),
+        { core, node: { id: nodeId, name: view.nodeName(nodeId) }, signal },
+      );
       return stopped || core.isStopped(id);
     }
     await this.#options.evictions.evict(request);

@@ -7,6 +7,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
@@ -19,16 +20,24 @@ async function healthFailure(...states: State[]): Promise<string | undefined> {
 }
 
 /** Returns the moves of a cluster in which the node of a moved workload publishes these states, one per poll. */
-function movesWith(states: State[]): ClusterMoves {
+function movesWith(states: State[], others: ListedInstance[] = []): ClusterMoves {
+  let state: State | undefined;
+  // Each poll begins by checking whether the node is reachable.
+  const unreachable = () => {
+    state = states.length > 1 ? states.shift() : states[0];
+    return state === "unreachable" ? ["b"] : [];
+  };
   const find = () => {
-    const state = states.length > 1 ? states.shift() : states[0];
     if (state === "gone") return { kind: "none" } as const;
     const isLive = state !== "unreachable";
-    const workload = create(WorkloadStateSchema, isLive ? state : {});
-    return { kind: "found", instances: [{ nodeId: "b", isLive, workload }] } as const;
+    const workload = create(WorkloadStateSchema, state === "unreachable" ? {} : state);
+    return { kind: "found", instances: [{ nodeId: "b", isLive, workload }, ...others] } as const;
   };
   return new ClusterMoves(
-    fake<ClusterMovesOptions>({ core: { find, isStopped: () => false, unreachable: () => [] } }),
+    fake<ClusterMovesOptions>({
+      core: { find, isStopped: () => false, unreachable },
+      view: { nodeName: (id: string) => id },
+    }),
   );
 }
 
@@ -49,6 +58,29 @@ Deno.test("the wait for a moved workload ends if its instance or its node is los
   const checked = { status: "running", health: "starting" };
   assert.equal(await healthFailure("gone", checked, "gone"), "it was stopped");
   assert.equal(await healthFailure(checked, "unreachable"), "the node is unreachable");
+});
+
+Deno.test("the watch of a moved workload outlasts a short absence of its node", async () => {
+  using time = new FakeTime();
+  const web = { id: "web", name: "shop/web.1", restarts: 0 } as Member;
+  const moves = () => movesWith(["unreachable", "unreachable", { status: "running", health: "healthy" }]);
+  assert.equal(await time.run(moves().healthFailure("web", WATCH)), undefined);
+  assert.equal(await time.run(moves().groupHealthFailure([web], WATCH)), undefined);
+  assert.equal(await time.run(moves().crash(web, { ...WATCH, minUptimeMs: 1_000 })), undefined);
+});
+
+Deno.test("a move with data fails if its target stays away or the workload fails over", async () => {
+  using time = new FakeTime();
+  const web = { id: "web", name: "shop/web.1", restarts: 0 } as Member;
+  const workload = create(WorkloadStateSchema, { status: "running", generation: 1n });
+  const replacement = { nodeId: "c", isLive: true, workload } as ListedInstance;
+  const staysAway = () => movesWith(["unreachable"]);
+  const failsOver = () => movesWith(["unreachable", { status: "running" }], [replacement]);
+  const error = /Cannot finish the move to node "b": it became unreachable/;
+  for (const moves of [staysAway, failsOver]) {
+    await assert.rejects(time.run(moves().groupHealthFailure([web], WATCH)), error);
+    await assert.rejects(time.run(moves().crash(web, { ...WATCH, minUptimeMs: 1_000 })), error);
+  }
 });
 
 Deno.test("a workload of a moved group may be restarted twice before it is healthy", async () => {

@@ -40,6 +40,7 @@ import { creatableSources, nodesWithSources, type SurveyContext } from "./direct
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { chooseByNetwork, withNetworkOwner } from "./network_choice.ts";
+import { callWithGrace } from "./node_watch.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
 import { UpstreamNodes } from "./upstream_nodes.ts";
 import { GroupCapacity, NO_IMAGE, plannedGroupMembers, Round, type RoundOptions } from "./round.ts";
@@ -66,7 +67,7 @@ export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
   manager: SurveyContext["manager"];
-  core: Pick<ClusterCore, "nodes" | "list" | "find">;
+  core: Pick<ClusterCore, "nodes" | "list" | "find" | "unreachable">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
@@ -105,6 +106,11 @@ export interface PlaceOptions extends LocalStart, OnBehalf {
   onTry?: (nodeId: string) => void;
   /** In a move: the spawn requests of the other group members. The node must have capacity for them too. */
   groupMemberRequests?: readonly VmSpawnRequest[];
+  /**
+   * Whether the start is a step of a move, which waits for a node that is silent for a few seconds. Other
+   * placements give up sooner, because their workload is not running anywhere.
+   */
+  isMove?: boolean;
 }
 
 /** Result of a placement: the selected node, and the response for the client. */
@@ -284,7 +290,7 @@ export class Placer {
     options: PlaceOptions & Pick<RoundOptions, "spread" | "counts"> & { directoryLock?: AsyncDisposable },
   ): Promise<Placed> {
     const { nodes, reason, hasOthers } = await this.#candidates(request, options);
-    const round = await this.#round(request, { ...options, nodes, isSure: true });
+    const round = await this.#round(request, { ...options, nodes, isSure: true, isPatient: options.isMove });
     const { groupMemberRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
     const capacity = new GroupCapacity(round, {
@@ -447,14 +453,19 @@ export class Placer {
   }
 
   #start(nodeId: string, request: VmSpawnRequest, options: PlaceOptions): Promise<VmSpawnResponse> {
-    const { local, membership } = this.#options;
+    const { local, membership, core } = this.#options;
     if (nodeId === this.#options.nodeId) return local.start(request, options);
     const member = membership.members().get(nodeId);
     if (member === undefined) {
       throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no longer a member`);
     }
     if (isForeign(member)) return new UpstreamNodes(membership).spawn(member, request, options.signal);
-    return this.#startByCall(nodeId, request, options);
+    if (!options.isMove) return this.#startByCall(nodeId, request, options);
+    return callWithGrace((call) => this.#startByCall(nodeId, request, { ...options, ...call }), {
+      core,
+      node: member,
+      signal: options.signal,
+    });
   }
 
   /**
@@ -464,7 +475,7 @@ export class Placer {
   async #startByCall(
     nodeId: string,
     request: VmSpawnRequest,
-    options: PlaceOptions,
+    options: PlaceOptions & { headers?: Record<string, string> },
   ): Promise<VmSpawnResponse> {
     const { network, identity, records } = this.#options;
     const { id, generation = 1 } = options;
@@ -479,7 +490,11 @@ export class Placer {
     const stream = network.peer(nodeId).place(given, {
       signal: scope.signal,
       timeoutMs: 0,
-      headers: { ...onBehalfOf(options.by), ...signCommand(identity, command, Date.now()) },
+      headers: {
+        ...options.headers,
+        ...onBehalfOf(options.by),
+        ...signCommand(identity, command, Date.now()),
+      },
     });
     for await (const { event } of stream) {
       if (event.case === "pull") options.onPull?.(progress(event.value));

@@ -31,6 +31,8 @@ export const OFFER_WAIT_MS = 400;
  * more replicas of the service or more workloads.
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
+/** Timeouts of the further retries before a patient placement fails, in milliseconds. */
+const PATIENT_RETRIES_MS: readonly number[] = [4_000, 4_000];
 /**
  * A node rejects a request to start a workload if it has more workloads than the requesting node assumed,
  * because another node may then be a better choice. After every this many rejections, the requesting node
@@ -63,6 +65,8 @@ export interface RoundOptions {
   /** Whether the workload's volumes have yet to be moved to the chosen node. */
   isFollowing?: boolean;
   isSure?: boolean;
+  /** Whether to ask unresponsive nodes for longer, if no other node accepts the workload. */
+  isPatient?: boolean;
   spread?: Spread;
   counts?: KnownCounts;
   /** Id of the workload; absent if it will not be started. */
@@ -113,6 +117,8 @@ export class Round {
   readonly #tried = new Set<string>();
   /** How often this placement has retried nodes that did not respond. */
   #timesAgain = 0;
+  /** Timeouts of the retries that are left once those of {@linkcode ASK_AGAIN_MS} are used up, in milliseconds. */
+  readonly #patientRetriesMs: number[];
   #timesCrowded = 0;
   /**
    * Id of a node on which to retry starting the workload. The node rejected the start because it had more
@@ -133,6 +139,7 @@ export class Round {
     // even if it is the only candidate. A start request takes over the volumes before the node checks the
     // workload. That takeover cannot be undone, and stops an instance that may still be serving.
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
+    this.#patientRetriesMs = options.isPatient ? [...PATIENT_RETRIES_MS] : [];
     this.#context = context;
     this.#spread = options.spread;
     this.#shared = options.spread?.shared ?? new SharedOffers();
@@ -284,6 +291,10 @@ export class Round {
       const silent = asked.length === 0 ? this.#ranking.silent() : [];
       if (this.#mayAskAgain(silent)) {
         await this.#askAgain(silent);
+        continue;
+      }
+      if (silent.length > 0 && this.#patientRetriesMs.length > 0) {
+        await this.#ask(new Set(silent), this.#patientRetriesMs.shift()!);
         continue;
       }
       if (asked.length === 0) {

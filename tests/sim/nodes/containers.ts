@@ -29,6 +29,8 @@ export class Containers extends MemoryEngine {
   failedStarts = 0;
   /** Number of starts that have succeeded. */
   starts = 0;
+  /** Time that the creation of a container takes in addition, as if its image were being unpacked; milliseconds. */
+  createDelayMs = 0;
   readonly #host: Host;
   readonly #program: Program;
   readonly #tasks = new Map<string, { process: Process; terminated: AbortController }>();
@@ -43,7 +45,7 @@ export class Containers extends MemoryEngine {
   }
 
   override async create(spec: ContainerSpec, options?: CreateOptions): Promise<ContainerInfo> {
-    await sleep(between(...START_MS));
+    await sleep(this.createDelayMs + between(...START_MS));
     this.#checkStart(spec.id);
     return this.#launch(await super.create(spec, options));
   }

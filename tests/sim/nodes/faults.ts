@@ -14,6 +14,7 @@ import { OF_ELIGIBILITY } from "./eligibility_faults.ts";
 import { OF_HOME_NODES } from "./home_node_faults.ts";
 import { FOR_DAYS } from "./long_faults.ts";
 import type { Machine } from "./machine.ts";
+import { missPingsInDatabaseMoves, missPingsInWebMoves } from "./missed_pings.ts";
 import { between, shuffled } from "./os/random.ts";
 import { OF_SNAPSHOTS } from "./snapshot_faults.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
@@ -425,6 +426,12 @@ const OPERATIONS = {
   "moves of a web server are interrupted": { maxWaitMs: Infinity, story: interruptWebMoves },
   "drains are interrupted": { maxWaitMs: Infinity, story: interruptDrains },
   "a drain finds no node, and is canceled or completes later": { ...PLANNED, story: blockDrain },
+  "the target of the database's move misses a ping": {
+    maxWaitMs: Infinity,
+    keepsUnsynced: true,
+    story: missPingsInDatabaseMoves,
+  },
+  "the target of a web server's move misses a ping": { maxWaitMs: Infinity, story: missPingsInWebMoves },
   "restores are interrupted": { maxWaitMs: Infinity, story: interruptRestores },
   "the holder shuts down": {
     ...PLANNED,

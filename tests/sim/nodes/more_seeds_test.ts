@@ -45,3 +45,10 @@ Deno.test("a home node fails back at once after a planned reboot, and only then"
     "the home fails after a planned reboot, and is rebooted during its wait",
   ]);
 });
+
+Deno.test("a move survives a missed ping of its target", async () => {
+  await survive(0, [
+    "the target of the database's move misses a ping",
+    "the target of a web server's move misses a ping",
+  ]);
+});
