@@ -29,6 +29,7 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import { OldResticError } from "../../storage/backups/restic_version.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
+import { reportedInstance } from "../../cluster/state/core/reported_instance.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
@@ -248,7 +249,8 @@ export class ClusterCheck {
     const workloads = snapshot.workloads.filter((each) =>
       ownerOf(each).subject === name || each.state.id === name
     );
-    const named = core.list().filter(({ workload }) =>
+    const instances = core.list().map(reportedInstance);
+    const named = instances.filter(({ workload }) =>
       workload.id === name || workload.sourceRequest?.name === name
     );
     const applications = appStates.list(name);
@@ -302,7 +304,7 @@ export class ClusterCheck {
       ...directories,
       ...moveFindings([
         ...named,
-        ...core.list().filter(({ workload }) => workload.sourceRequest?.replica?.application === name),
+        ...instances.filter(({ workload }) => workload.sourceRequest?.replica?.application === name),
       ]),
       ...missingFindings({ ...snapshot, volumes: [...volumes] }),
       ...mountFindings({ ...snapshot, workloads }),
@@ -354,7 +356,8 @@ export class ClusterCheck {
   #state() {
     const { snapshots, appStates, core } = this.#options;
     const applications = appStates.list("", { hasUrls: false });
-    return { snapshot: snapshots.take(), applications, down: downFindings(applications, core.list()) };
+    const down = downFindings(applications, core.list().map(reportedInstance));
+    return { snapshot: snapshots.take(), applications, down };
   }
 
   /**
@@ -406,7 +409,7 @@ export class ClusterCheck {
     return [
       ...renewalFindings(certificates.statuses(), Date.now()),
       ...scheduleFindings(schedules, core.list()),
-      ...moveFindings(core.list()),
+      ...moveFindings(core.list().map(reportedInstance)),
       ...quarantineFindings(unconfirmed.list()),
     ];
   }

@@ -91,28 +91,34 @@ export class Snapshots {
     ]);
     const describe = this.#describer(volumes);
     const replicas = this.#replicas();
-    const workloads = listed.flatMap(({ nodeId, isLive, workload: state }): WorkloadInfo | [] => {
-      const { id, sourceRequest, status } = state;
-      const template = replicas.get(id);
-      replicas.delete(id);
-      if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
-      if (hasEnded(state) || status === "stopping") return [];
-      if (sourceRequest.replica?.isGlobal) return [];
-      if ((isLive || status === "stopped") && this.#isReplaced(id, sourceRequest.replica?.application)) {
-        return [];
-      }
-      const move = moves.get(nodeId)?.find((each) => each.id === id);
-      const whole = template ?? completeRequest(state) ??
-        this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
-      const info = { ...describe(state, { whole, nodeId }), formerNodeId: this.#formerNodeId(state) };
-      // Include a stopped workload only if it has data on a live node. It would not be restarted if that node
-      // died, but its data would be at risk like any other.
-      const hasData = info.volumes.length + pinnedDirectories(info.request).length > 0;
-      if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
-      if (move === undefined) return info;
-      const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
-      return { ...info, move, volumes: [...new Set([...info.volumes, ...moved])] };
-    });
+    const workloads = listed.flatMap(
+      ({ nodeId, isLive, workload: state, predecessor }): WorkloadInfo | [] => {
+        const { id, sourceRequest, status } = state;
+        const template = replicas.get(id);
+        replicas.delete(id);
+        if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
+        if (hasEnded(state) || status === "stopping") return [];
+        if (sourceRequest.replica?.isGlobal) return [];
+        if ((isLive || status === "stopped") && this.#isReplaced(id, sourceRequest.replica?.application)) {
+          return [];
+        }
+        const move = moves.get(nodeId)?.find((each) => each.id === id);
+        const whole = template ?? completeRequest(state) ??
+          this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
+        const info = {
+          ...describe(state, { whole, nodeId }),
+          formerNodeId: this.#formerNodeId(state),
+          hasPredecessor: predecessor !== undefined,
+        };
+        // Include a stopped workload only if it has data on a live node. It would not be restarted if that node
+        // died, but its data would be at risk like any other.
+        const hasData = info.volumes.length + pinnedDirectories(info.request).length > 0;
+        if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
+        if (move === undefined) return info;
+        const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
+        return { ...info, move, volumes: [...new Set([...info.volumes, ...moved])] };
+      },
+    );
     for (const [id, whole] of replicas) {
       if (core.isStopped(id)) continue;
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));

@@ -15,6 +15,7 @@ import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { pendingMoveText } from "../../cluster/state/core/pending_move_text.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import { reportedInstance } from "../../cluster/state/core/reported_instance.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { parseIngress } from "../../network/ingress/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
@@ -192,7 +193,7 @@ class ClusterFeed {
   }
 
   #compareWorkloads(changes: ClusterChanges): void {
-    const current = this.#options.core.list();
+    const current = this.#options.core.list().map(reportedInstance);
     for (const instance of current) {
       const known = this.#workloads.get(instance.workload.id)?.instance;
       // Each change of a workload creates a new state object, so comparing references is sufficient.

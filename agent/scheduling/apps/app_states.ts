@@ -14,6 +14,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isRunning } from "../../cluster/state/core/instances.ts";
+import { reportedInstance } from "../../cluster/state/core/reported_instance.ts";
 import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/routing/service_plan.ts";
 import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
@@ -91,7 +92,7 @@ export class AppStates {
     const rollout = store.rollout(name)?.value;
     return this.#downtimes.observe(name, {
       services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
-      observed: observe(core.replicas(name), rollout),
+      observed: observe(core.replicas(name).map(reportedInstance), rollout),
       stoppedForUpdate: rollout?.phase === "rolling"
         ? store.revision(name, rollout.revision)?.stoppedServices
         : [],
@@ -105,7 +106,8 @@ export class AppStates {
     if (record === undefined) return undefined;
     const rollout = store.rollout(name)?.value;
     const shown = store.revision(name, rollout?.serving || record.revision);
-    const observed = observe(core.replicas(name), rollout);
+    const instances = core.replicas(name).map(reportedInstance);
+    const observed = observe(instances, rollout);
     const services = (shown?.services ?? []).map((release) => ({
       ...this.#service(release, { observed, reach }),
       renewedVolumes: this.#renewedVolumes(name, release),
@@ -126,7 +128,7 @@ export class AppStates {
       services,
       urls: hasUrls ? urls.of(name) : [],
       copies: shown?.copies,
-      pendingMoves: pendingMoveSentences(core.replicas(name)),
+      pendingMoves: pendingMoveSentences(instances),
     });
   }
 

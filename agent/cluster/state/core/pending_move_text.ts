@@ -1,6 +1,7 @@
 import type { PendingMove } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 import { listedName } from "../../../spec/replica_name.ts";
+import { hasEnded } from "./instances.ts";
 import type { ListedInstance } from "./reads.ts";
 
 /** Describes a node that workloads are to leave, by `PendingMove.cause`. */
@@ -20,7 +21,7 @@ export function pendingMoveText(
 /** Returns the instances on live nodes that are to move and have not moved yet. */
 export function withPendingMoves(instances: readonly ListedInstance[]): ListedInstance[] {
   return instances.filter(({ isLive, workload }) =>
-    isLive && workload.pendingMove !== undefined && workload.status !== "stopping"
+    isLive && workload.pendingMove !== undefined && workload.status !== "stopping" && !hasEnded(workload)
   );
 }
 

@@ -5,7 +5,7 @@ import type {
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
 import { type Impairment, impairmentOf } from "./liveness/impairment.ts";
-import { isRunning } from "./instances.ts";
+import { isRunning, isServing } from "./instances.ts";
 import { headerDigest, stateRoot } from "./broadcast/state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
 import type { Condition } from "./liveness/conditions.ts";
@@ -44,6 +44,11 @@ export interface ListedInstance {
    * Why the workload should not be shown as running although its node says so. Set only if the node is live.
    */
   impairment?: Impairment;
+  /**
+   * A lower-ranked instance that serves while this instance does not, such as the old instance during a move.
+   * Set only on a workload's highest-ranked instance. See `reportedInstance`.
+   */
+  predecessor?: ListedInstance;
 }
 
 /** What the local node knows about whether a node is up. */
@@ -204,11 +209,15 @@ export class Reads {
       listed.some(({ isLive, workload }) =>
         isLive && isRunning(workload) && workload.generation >= generation
       );
-    return listed.toSorted((a, b) =>
+    const [best, ...others] = listed.toSorted((a, b) =>
       Number(b.isLive) - Number(a.isLive) ||
       Number(a.workload.status === "stopping") - Number(b.workload.status === "stopping") ||
       Number(isAbandoned(a)) - Number(isAbandoned(b))
     );
+    const predecessor = isServing(best.workload)
+      ? undefined
+      : others.find(({ isLive, impairment, workload }) => isLive && !impairment && isServing(workload));
+    return [predecessor ? { ...best, predecessor } : best, ...others];
   }
 
   /** Finds a workload by id, name or unique id prefix, in this order. */

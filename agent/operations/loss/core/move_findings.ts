@@ -20,10 +20,18 @@ export function moveFindings(instances: readonly ListedInstance[]): Finding[] {
     if (omitted > 0) shown.push(`${omitted} more moves wait for other reasons`);
     const line = { topic: "move", subject: nodeName, aspect: pendingMove!.cause, text: shown.join("; ") };
     if (blocked.length === 0) return { ...line, status: "ok", isNote: true, remedy: "" };
-    const remedy = pendingMove!.cause === "drain"
-      ? `correct the cause and run "hypercore node drain ${nodeName}" again, ` +
-        `or cancel the drain with "hypercore node uncordon ${nodeName}"`
-      : `correct the cause on ${nodeName}, or on another node that has a copy of the volumes`;
-    return { ...line, status: "warning", remedy };
+    return { ...line, status: "warning", remedy: remedyOf(pendingMove!.cause, nodeName) };
   });
+}
+
+function remedyOf(cause: string, nodeName: string): string {
+  switch (cause) {
+    case "drain":
+      return `correct the cause and run "hypercore node drain ${nodeName}" again, ` +
+        `or cancel the drain with "hypercore node uncordon ${nodeName}"`;
+    case "failed-starts":
+      return `correct the cause on ${nodeName}, or on another node that has a copy of the volumes`;
+    default:
+      return 'look for the cause with "hypercore logs"';
+  }
 }

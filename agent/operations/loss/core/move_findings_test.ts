@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { reportedInstance } from "../../../cluster/state/core/reported_instance.ts";
 import { MAX_MOVE_REASONS, moveFindings } from "./move_findings.ts";
 
 function draining(slot: number, reason: string, { isBlocked = false, isLive = true } = {}): ListedInstance {
@@ -14,6 +15,20 @@ Deno.test("a drain in progress is one note, and a dead node's drain is not repor
   assert.deepEqual(findings.map(({ status, isNote }) => [status, isNote]), [["ok", true]]);
   assert.match(findings[0].text, /web.1.*web.2 must still leave n2, which is being drained: it waits$/);
   assert.deepEqual(moveFindings([draining(1, "no node", { isBlocked: true, isLive: false })]), []);
+});
+
+Deno.test("a job that has ended since the drain's last attempt is not reported", () => {
+  const job = draining(1, "it is a job, which would run twice", { isBlocked: true });
+  job.workload.status = "completed";
+  assert.deepEqual(moveFindings([job]), []);
+});
+
+Deno.test("a new instance that has failed beside the serving old instance is a warning", () => {
+  const predecessor = draining(1, "the move is in progress");
+  const best = fake<ListedInstance>({ nodeName: "n3", workload: { status: "backing-off" }, predecessor });
+  const [{ status, subject, text }] = moveFindings([reportedInstance(best)]);
+  assert.deepEqual([status, subject], ["warning", "n2"]);
+  assert.match(text, /its new instance on n3 is backing-off$/);
 });
 
 Deno.test("blocked moves are one warning, which names a few reasons and the remedy", () => {

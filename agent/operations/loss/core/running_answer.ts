@@ -82,6 +82,7 @@ function servicesOf(application: AppState, knowledge: AnswerInput): Service[] {
 function activityOf(workload: WorkloadInfo, knowledge: AnswerInput): Activity {
   const { snapshot } = knowledge;
   const { state, nodeId = "" } = workload;
+  if (workload.hasPredecessor) return "running";
   if (state.status === "stopped") return "stopped";
   const isOnLiveNode = snapshot.nodes.get(nodeId)?.life === "live" &&
     missingVoters(snapshot, workload).length === 0;

@@ -154,6 +154,8 @@ export interface WorkloadInfo {
    * started.
    */
   formerNodeId?: string;
+  /** Whether an older instance serves while this instance does not, as during a move. */
+  hasPredecessor?: boolean;
   /**
    * The unfinished move that brought the workload to its node. Absent if there is none, or if that node was
    * not asked.
