@@ -259,11 +259,11 @@ export class ClusterMoves {
     return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
   }
 
-  /** Returns the active workloads on a live node. */
+  /** Returns the active workloads on a live node, including those that still serve there during a move. */
   on(nodeId: string): Movable[] {
-    const instances = this.#options.core.list().filter((instance) =>
-      instance.nodeId === nodeId && instance.isLive
-    );
+    const instances = this.#options.core.list()
+      .map((best) => best.predecessor?.nodeId === nodeId ? best.predecessor : best)
+      .filter((instance) => instance.nodeId === nodeId && instance.isLive);
     return instances.filter(({ workload }) => !hasEnded(workload)).map((instance) => this.#movable(instance));
   }
 

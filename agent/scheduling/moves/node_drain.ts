@@ -21,6 +21,10 @@ export const DRAIN_RETRY = { firstMs: 10_000, maxMs: 300_000 };
 export const MAX_FAILED_STARTS = 3;
 
 const MOVING: MoveDelay = { reason: "the move is in progress", isBlocked: false };
+const UNFINISHED_MOVE: MoveStep = {
+  step: "failed",
+  detail: "it still runs on the node, because an earlier move has not finished",
+};
 
 export interface NodeDrainOptions {
   nodeId: string;
@@ -124,12 +128,15 @@ export class NodeDrain implements AsyncDisposable {
     }
     using scope = new AbortScope([this.#closing.signal, local.uncordoned]);
     const before = new Map(this.#remaining().map(({ id, generation }) => [id, generation]));
-    const started = new Set<string>();
+    const started = new Set<string>(), failed = new Set<string>();
     const except = new Set(before.keys().filter((id) => this.#hasFailedTooOften(id)));
     this.#delayAll("it waits for other moves");
-    for await (const step of mover.drain(nodeId, { ...drain, except, signal: scope.signal })) {
+    // If a shutdown cancels a move, keep the new instance, because the old instance stops with this machine.
+    const moving = { ...drain, except, signal: scope.signal, keepsNewInstance: () => local.isClosed };
+    for await (const step of mover.drain(nodeId, moving)) {
       if (scope.signal.aborted) continue;
       if (step.step === "started") started.add(step.id!);
+      if (step.step === "failed") failed.add(step.id!);
       this.#record(step);
       for (const client of clients) client.push(step);
       // Clients that arrived during this round see its progress. The next round decides what has failed.
@@ -138,7 +145,10 @@ export class NodeDrain implements AsyncDisposable {
     scope.signal.throwIfAborted();
     const remaining = this.#remaining();
     for (const { id, generation } of remaining) {
-      if (except.has(id) || !before.has(id)) continue;
+      if (except.has(id)) continue;
+      // The round skips a workload that has a newer instance on another node after an interrupted move.
+      if (!failed.has(id)) { for (const client of clients) client.push({ id, ...UNFINISHED_MOVE }); }
+      if (!before.has(id)) continue;
       if (started.has(id) || generation !== before.get(id)) this.#countFailedStart(id);
     }
     if (remaining.length === 0) await durable.finishDrain(drain);

@@ -111,6 +111,13 @@ Deno.test("a client that arrives during a round gets the outcome of a whole roun
   assert.deepEqual(await first, ["placing", "failed"]);
 });
 
+Deno.test("a drain does not report success while a workload that its round has skipped is left", async () => {
+  using time = new FakeTime();
+  await using drain = scene([]);
+  assert.deepEqual(await time.run(drain.request()), ["failed"]);
+  assert.notEqual(drain.node.drain, undefined);
+});
+
 Deno.test("uncordon cancels a drain, and its client fails", async () => {
   using time = new FakeTime();
   await using drain = scene(["placing", "moved"]);

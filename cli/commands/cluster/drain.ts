@@ -65,7 +65,7 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
     return await follow(steps(), { action, done, api, json: options.json }, io);
   } catch (error) {
     if (!(error instanceof CommandError)) throw error;
-    const failure = interrupt.error(action, () => error);
+    const failure = interrupt.error(isStored ? `Cannot follow the drain of "${node}"` : action, () => error);
     if (isStored === undefined && !interrupt.signal.aborted) throw failure;
     const outlook = isStored === false
       ? `The drain has ended, and ${node} stays cordoned`

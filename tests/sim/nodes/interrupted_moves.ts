@@ -4,7 +4,7 @@ import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
 import { scheduler } from "./os/scheduler.ts";
 import { record } from "./timeline.ts";
-import { CALM_MS, type World } from "./world.ts";
+import { CALM_MS, type Roles, type World } from "./world.ts";
 
 /** Number of interrupted moves in a round. */
 const MOVES = 3;
@@ -28,7 +28,8 @@ export async function interruptDatabaseMoves(world: World): Promise<void> {
 }
 
 /** Asserts that a moving web server always has an instance, and only one in the end. Without a fault, all nodes always route to it. */
-export async function interruptWebMoves(world: World): Promise<void> {
+export async function interruptWebMoves(world: World, roles: Roles): Promise<void> {
+  await reportWebMoves(world, roles);
   const operate = (line: string) => world.operate(shuffled(world.machines)[0], line);
   const running = () => world.machines.filter(({ containers }) => containers.runs("web"));
   const move = () => {
@@ -49,6 +50,47 @@ export async function interruptWebMoves(world: World): Promise<void> {
   world.machines.forEach(checkRoute);
   clearInterval(instances);
   assert(await operate("stop visited"), "the web server does not stop");
+}
+
+/**
+ * Asserts that reports count the old instance of a moving web server, and show the move as in progress. A drain
+ * of the old machine must wait for the move.
+ */
+async function reportWebMoves(
+  world: World,
+  { holder, mirror: target, third: source }: Roles,
+): Promise<void> {
+  const site = { name: "site", services: { web: { image: "web:1" } } };
+  holder.disk.put("/site.yaml", JSON.stringify(site));
+  const workloads = [
+    { name: "site/web", owner: "site", start: "deploy -f site.yaml --yes", stop: "down site" },
+    { name: "visited", owner: "visited", start: "spawn web:1 --name visited", stop: "stop visited" },
+  ];
+  for (const { name, owner, start, stop } of workloads) {
+    assert(await world.operate(holder, start), "the web server does not start");
+    await world.pass(CALM_MS);
+    // Begin on the machine without the database, so that the drain has nothing else to move.
+    if (!source.containers.runs("web")) {
+      assert(await world.operate(holder, `move ${name} --to ${source.name}`), "the first move fails");
+      await world.pass(CALM_MS);
+    }
+    const moved = world.operate(holder, `move ${name} --to ${target.name} --min-uptime 60s`);
+    await world.until("the new instance runs", () => target.containers.runs("web"));
+    await world.pass(5_000);
+    const progress = `must still leave ${source.name}: the move to ${target.name} is in progress`;
+    for (const line of ["check", `check ${owner}`, ...owner === "site" ? ["apps", "apps site"] : []]) {
+      const out = (await holder.run(line)).out.replaceAll(/\s+/g, " ");
+      assert(out.includes(progress), out);
+      assert.doesNotMatch(out, /lacks|is down|down now|is starting|degraded|0\/1/);
+    }
+    assert(await world.operate(holder, `drain ${source.name}`), "the drain fails");
+    await world.pass(1_000);
+    assert(!source.containers.runs("web"), "the drain ends while the old instance serves");
+    assert(await world.operate(holder, `uncordon ${source.name}`), "the machine stays cordoned");
+    assert(await moved, "the move fails");
+    assert.doesNotMatch((await holder.run("check")).out, /must still leave/);
+    assert(await world.operate(holder, stop), "the web server does not stop");
+  }
 }
 
 /** After a random step of a move, crashes agents or breaks links for a while. All containers go on running. */
