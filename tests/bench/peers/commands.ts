@@ -5,7 +5,8 @@ import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
-import type { Comparison } from "./comparison.ts";
+import { type Comparison, sharedRuns } from "./comparison.ts";
+import type { Load } from "./loads.ts";
 
 const IMAGE_NAME = "docker.io/bench/idle:1";
 const IDLE = ["sh", "-c", "echo started; exec sleep 100000"];
@@ -14,47 +15,101 @@ const CONTAINERS = 50;
 const IDLE_MS = 90_000;
 /** Prints the duration of a command in microseconds, without the time to enter its namespace. */
 const TIMED = 'began=${EPOCHREALTIME/[.,]}; "$@" >/dev/null && echo $((${EPOCHREALTIME/[.,]} - began))';
+/** Pause before a timed command, so that it does not compete with what the previous command left to do, in milliseconds. */
+const SETTLE_MS = 300;
 
-const FETCH = `await (await fetch("http://127.0.0.1:${API_PORT}/")).text();`;
-/** Programs that show Deno's share of `ps`. Commander needs `node:process`, and the stored code `node:vm`. */
-const CONTROLS = {
-  "an empty program": "",
-  "one `fetch`": FETCH,
-  "one `fetch`, and Node's modules": `import "node:process"; import "node:vm"; ${FETCH}`,
+/** A web server that exits at once on SIGTERM. */
+const SERVICE = {
+  image: IMAGE_NAME,
+  command: ["sh", "-c", "trap 'exit 0' TERM; echo started; httpd -f -p 80 -h /tmp & wait"],
+  restart: "always",
+};
+const PROJECT = {
+  name: "bench",
+  services: {
+    a: SERVICE,
+    b: { ...SERVICE, depends_on: ["a"] },
+    c: { ...SERVICE, depends_on: ["b"], ports: ["8100:80"] },
+  },
+};
+const UP = "up -d --wait";
+/** The commands that need a running project, with their targets. */
+const WHILE_UP = { "ps": 1, "logs a": 1, "exec -T a true": 1, "run --rm -T --no-deps a true": 1 };
+/** Programs that show Deno's share of `ps`. */
+const DENO_CONTROLS = {
+  "an empty Deno program": "",
+  "a Deno program with one `fetch`": `await (await fetch("http://127.0.0.1:${API_PORT}/")).text();`,
 };
 
-/** Compares short commands as whole processes with Docker's, on a node with one container. */
-export async function commands(owned: AsyncDisposableStack): Promise<Comparison[]> {
+/** Compares the everyday commands with Compose's, as whole processes in the directory of a project with three services. */
+export async function composeCommands(owned: AsyncDisposableStack): Promise<Comparison[]> {
   if (!hasExecutable()) return [];
   const { agent, docker } = await startSystems(owned);
-  await agent.ok("spawn", IMAGE_NAME, "--name", "idle", "--", ...IDLE);
-  await docker.ok("run", "--detach", "--name", "idle", IMAGE_NAME, ...IDLE);
-  const ps = { args: ["ps"], target: 2.5 };
-  const controls = Object.entries(CONTROLS).map(([name, text], i) => {
+  const cwd = `${agent.dir}/bench`;
+  await Deno.mkdir(cwd);
+  await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify(PROJECT));
+  const own = new Project(agent.host, { words: invocation([]).flat(), env: agent.cliEnv(), cwd });
+  const peer = new Project(docker.host, { words: [docker.program, "compose"], env: docker.cliEnv, cwd });
+  const row = (title: string, loadOf: (project: Project) => Load, target?: number): Comparison => ({
+    title: `${title}, ms`,
+    isTime: true,
+    own: loadOf(own),
+    peers: [{ name: "Docker Compose", load: loadOf(peer), target }],
+  });
+  const whileUp = (command: string) => (project: Project) => () => project.timeWhileUp(command);
+  const besidePs = (title: string, load: Load) => ({ ...row(title, whileUp("ps")), own: load });
+  const denoControls = Object.entries(DENO_CONTROLS).map(([name, text], i) => {
     const file = `${agent.dir}/control${i}.js`;
     Deno.writeTextFileSync(file, `${text} Deno.exit();`);
-    return {
-      ...ps,
-      name: `control of \`ps\`: ${name}`,
-      words: [Deno.execPath(), "run", "-A", "--no-config", file],
-    };
+    const words = [Deno.execPath(), "run", "-A", "--no-config", file];
+    return besidePs(`control of \`ps\`: ${name}`, () => durationMs(agent.host, { words, env: {}, cwd }));
   });
-  const own = [
-    ps,
-    { args: ["logs", "idle"], target: 3 },
-    { args: ["exec", "idle", "true"], target: 1.5 },
-    { args: ["run", "--rm", IMAGE_NAME, "true"], target: 0.9 },
-  ].map((each) => ({ ...each, name: `\`${each.args[0]}\``, words: invocation(each.args).flat() }));
-  return [...own, ...controls].map(({ name, words, args, target }) => ({
-    title: `${name}, ms`,
-    isTime: true,
-    own: () => durationMs(agent.host, { words, env: agent.cliEnv() }),
-    peers: [{
-      name: "Docker",
-      load: () => durationMs(docker.host, { words: [docker.program, ...args], env: docker.cliEnv }),
-      target,
-    }],
-  }));
+  const firstRun = async () => {
+    const cache = await Deno.makeTempDir({ dir: agent.dir });
+    const ms = await own.timeWhileUp("ps", { HYPERCORE_CACHE_DIR: cache });
+    await Deno.remove(cache, { recursive: true });
+    return ms;
+  };
+  return [
+    row(`\`${UP}\``, (project) => project.cycles(0), 0.9),
+    row("`down`", (project) => project.cycles(1), 1.1),
+    row("control of `down`: nothing to remove", (project) => project.cycles(2)),
+    ...Object.entries(WHILE_UP).map(([command, target]) => row(`\`${command}\``, whileUp(command), target)),
+    row("control of `up`: nothing to change", whileUp(UP)),
+    ...denoControls,
+    besidePs("`ps` as the first run of a new executable", firstRun),
+  ];
+}
+
+/** The project on one system. Commands are given as their arguments, separated by spaces. */
+class Project {
+  #isUp = false;
+
+  /** Loads for `up`, for `down`, and for a second `down`. They must be measured before the project is left running. */
+  readonly cycles = sharedRuns(async () => [
+    await this.#time(UP),
+    await this.#time("down"),
+    await this.#time("down"),
+  ]);
+
+  constructor(private readonly host: TestHost, private readonly program: Invocation) {}
+
+  /** Returns the duration of a command in milliseconds. The first call starts the project, and leaves it running. */
+  async timeWhileUp(command: string, env?: Record<string, string>): Promise<number> {
+    if (!this.#isUp) await this.#time(UP);
+    this.#isUp = true;
+    return await this.#time(command, env);
+  }
+
+  async #time(command: string, env?: Record<string, string>): Promise<number> {
+    const { program } = this;
+    await delay(SETTLE_MS);
+    return await durationMs(this.host, {
+      words: [...program.words, ...command.split(" ")],
+      env: { ...program.env, ...env },
+      cwd: program.cwd,
+    });
+  }
 }
 
 /** Compares the memory of an idle node with Docker's: daemons and shims, without the containers. */
@@ -92,11 +147,15 @@ async function startSystems(owned: AsyncDisposableStack): Promise<{ agent: LiveA
   return { agent, docker };
 }
 
-async function durationMs(
-  host: TestHost,
-  { words, env }: { words: string[]; env: Record<string, string> },
-): Promise<number> {
-  const args = ["-c", TIMED, "bash", ...words];
+/** A program with its arguments, environment and working directory. */
+interface Invocation {
+  words: string[];
+  env: Record<string, string>;
+  cwd: string;
+}
+
+async function durationMs(host: TestHost, { words, env, cwd }: Invocation): Promise<number> {
+  const args = ["-c", `cd "$0" || exit; ${TIMED}`, cwd, ...words];
   const { code, stdout, stderr } = await host.runCommand({
     program: "bash",
     args,

@@ -10,8 +10,8 @@ export interface Comparison {
   /** Number of turns in each round; 1 by default. */
   turnsPerRound?: number;
   own: Load;
-  /** Each `target` bounds Hypercore's figure ÷ the peer's. It suffices to meet one of them. */
-  peers: { name: string; load: Load; target: number }[];
+  /** Each `target` bounds Hypercore's figure ÷ the peer's. It suffices to meet one of them. A control has no target. */
+  peers: { name: string; load: Load; target?: number }[];
 }
 
 /** Head of the table whose lines {@linkcode compare} returns. */
@@ -38,7 +38,7 @@ export async function compare(
   const [ours, ...theirs] = samples;
   const ratios = theirs.map((values) => values.map((value, turn) => ours[turn] / value));
   const met = peers.map(({ target }, i) =>
-    isTime ? median(ratios[i]) <= target : median(ratios[i]) >= target
+    target !== undefined && (isTime ? median(ratios[i]) <= target : median(ratios[i]) >= target)
   );
   return peers.map(({ name, target }, i) => {
     const cells = [
@@ -47,11 +47,25 @@ export async function compare(
       figure(theirs[i]),
       median(ratios[i]).toFixed(2),
       [0.25, 0.75].map((share) => quantile(ratios[i], share).toFixed(2)).join(" to "),
-      `${i === 0 ? "" : "or "}${isTime ? "≤" : "≥"} ${Number(target.toFixed(2))}`,
-      met[i] ? "**met**" : met.includes(true) ? "missed" : "**missed**",
+      ...target === undefined ? ["", ""] : [
+        `${i === 0 ? "" : "or "}${isTime ? "≤" : "≥"} ${Number(target.toFixed(2))}`,
+        met[i] ? "**met**" : met.includes(true) ? "missed" : "**missed**",
+      ],
     ];
     return `| ${cells.join(" | ")} |`;
   });
+}
+
+/**
+ * Splits a run that measures several things into one load for each. The function that this returns takes the index of a figure.
+ * Only the load that is compared first performs the runs; the other loads read their samples from the same runs.
+ */
+export function sharedRuns(run: () => Promise<number[]>): (index: number) => Load {
+  const results: number[][] = [];
+  return (index) => {
+    let turn = 0;
+    return async () => (results[turn++] ??= await run())[index];
+  };
 }
 
 function figure(samples: readonly number[]): string {

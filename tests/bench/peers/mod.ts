@@ -7,7 +7,7 @@ import { machineFacts, startBenchAgent } from "../support/agent.ts";
 import { setting } from "../support/setting.ts";
 import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
-import { commands, idleMemory } from "./commands.ts";
+import { composeCommands, idleMemory } from "./commands.ts";
 import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
 import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
 import { rollouts } from "./rollouts.ts";
@@ -43,7 +43,7 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
   wireguard: overWireGuard,
   rollouts,
   twenty: (owned) => rollouts(owned, { isOnlyTwenty: true }),
-  commands,
+  compose: composeCommands,
   memory: idleMemory,
   spawn: withEarlierBuild(spawnsOfBoth),
   "earlier-rollouts": withEarlierBuild((owned, earlier) => rollouts(owned, { earlier })),

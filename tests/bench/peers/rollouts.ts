@@ -3,7 +3,7 @@ import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { until } from "../../support/until.ts";
-import type { Comparison } from "./comparison.ts";
+import { type Comparison, sharedRuns } from "./comparison.ts";
 
 const IMAGE_NAME = "docker.io/bench/page:1";
 const PORT = 8100;
@@ -32,17 +32,14 @@ export async function rollouts(
     await startHypercore(owned, earlier && Deno.env.get("HYPERCORE_BUNDLE")),
     await (earlier ? startHypercore(owned, earlier) : startCompose(owned)),
   ];
-  /** Returns a comparison for each duration that `run` returns. Only the first one runs it, and the others take their samples from that. */
+  /** Returns a comparison for each duration that `run` returns. */
   const rows = (
     targets: Record<string, number>,
     run: (system: System) => Promise<number[]>,
   ): Comparison[] => {
-    const results = systems.map((): number[][] => []);
+    const runs = systems.map((system) => sharedRuns(() => run(system)));
     return Object.entries(targets).map(([title, target], at) => {
-      const [own, load] = systems.map((system, i) => {
-        let turn = 0;
-        return async () => (results[i][turn++] ??= await run(system))[at];
-      });
+      const [own, load] = runs.map((loadOf) => loadOf(at));
       const peer = earlier ? { name: "earlier build", target: 1.1 } : { name: "Docker Compose", target };
       return { title: `${title}, s`, isTime: true, own, peers: [{ ...peer, load }] };
     });
@@ -62,10 +59,6 @@ export async function rollouts(
       async ({ up, down }) => [await up(chain()), await up(chain({ version: "2" }), "2"), await down()],
     ),
     ...ofTwenty,
-    ...rows(
-      { "deploy of 3 without health checks": 2 },
-      async ({ up, down }) => [await up(chain({ hasChecks: false })), await down()],
-    ),
   ];
 }
 
@@ -122,9 +115,9 @@ function systemOf(
 }
 
 /** Returns three services, of which each depends on the one before. The last one has the version. */
-function chain({ version = "1", hasChecks = true } = {}): object {
-  const healthcheck = hasChecks ? HEALTH_CHECK : undefined;
-  const condition = hasChecks ? "service_healthy" : "service_started";
+function chain({ version = "1" } = {}): object {
+  const healthcheck = HEALTH_CHECK;
+  const condition = "service_healthy";
   return {
     db: service({ healthcheck }),
     api: service({ healthcheck, depends_on: { db: { condition } } }),
