@@ -114,7 +114,7 @@ export class LaterSubsystems {
   readonly contextsOf = (names: readonly string[]) =>
     this.#require("subsystems").scheduling.apps.restorePoints.contextsOf(names);
   readonly move = (id: string, signal: AbortSignal) =>
-    this.#require("subsystems").scheduling.moves.mover.move(id, { to: "", signal });
+    this.#require("subsystems").scheduling.moves.failingVolumes.move(id, signal);
   readonly eligibility: GroupEligibility = {
     ofGroup: (members, asked) =>
       this.#require("subsystems").scheduling.placement.eligibility.ofGroup(members, asked),

@@ -224,7 +224,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.has_written_to_socket": "Whether Docker's socket has rejected a writing call of the workload since the node's agent started.",
   "cluster.services.api.WorkloadState.exposed_port": "Lowest TCP port in the image's `EXPOSE` declarations. Zero if there is none, before the first start, and\nfor containers that 0.4.0 has created.",
   "cluster.services.api.WorkloadState.pending_move": "Set while the workload is to leave its node and has not moved yet. Never set by nodes that run 0.4.0.",
-  "cluster.services.api.PendingMove.cause": "Why the workload is to leave its node: \"drain\" or \"failed-starts\".",
+  "cluster.services.api.PendingMove.cause": "Why the workload is to leave its node: \"drain\", \"failed-starts\" or \"failing-volume\".",
   "cluster.services.api.PendingMove.reason": "What the move is waiting for, or why the latest attempt has failed.",
   "cluster.services.api.PendingMove.is_blocked": "Whether the move may need an operator. False while it is in progress, or waits for its turn.",
   "cluster.services.api.Stall.reason": "Why writes are blocked, as a clause that can be inserted into a sentence.",

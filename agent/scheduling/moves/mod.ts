@@ -26,6 +26,7 @@ import { ClusterMoves } from "./cluster_moves.ts";
 import { type Drain, drainAnyNode, drainService } from "./drains.ts";
 import { explicitMove, type ExplicitMovesOptions } from "./explicit_moves.ts";
 import { Failback, type FailbackOptions } from "./failback.ts";
+import { FailingVolumeMoves } from "./failing_volumes.ts";
 import { handOver } from "./hand_over.ts";
 import { homeService, type HomeServiceOptions } from "./home_service.ts";
 import { Mover } from "./mover.ts";
@@ -112,6 +113,7 @@ export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
   drain: Drain;
+  failingVolumes: Pick<FailingVolumeMoves, "move">;
   /**
    * Moves a workload at an operator's request (`hypercore move`). The workload then does not move back to its
    * home node automatically. See {@linkcode explicitMove}.
@@ -164,12 +166,14 @@ export function openMoves(
     mover,
     log,
   });
+  const failingVolumes = new FailingVolumeMoves(mover, local.pendingMoves);
   return {
     start() {
       stranded.start();
       nodeDrain.start();
     },
     async [Symbol.asyncDispose]() {
+      failingVolumes[Symbol.dispose]();
       await Promise.all([nodeDrain[Symbol.asyncDispose](), stranded[Symbol.asyncDispose]()]);
     },
     peerApis: [peerApi(DrainService, {
@@ -179,6 +183,7 @@ export function openMoves(
     operations,
     mover,
     drain: drainAnyNode({ nodeId, nodeDrain, network, states, cluster: operations, mover }),
+    failingVolumes,
     explicitMove: explicitMove(mover, { view, apps, volumeRecords }),
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),
   };

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { type PendingMove, PendingMoveSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /** Why workloads are to leave this node; see `PendingMove.cause`. The most urgent cause comes first. */
-const CAUSES = ["failed-starts", "drain"] as const;
+const CAUSES = ["failing-volume", "failed-starts", "drain"] as const;
 
 /** What delays the move of a workload. */
 export type MoveDelay = Pick<PendingMove, "reason" | "isBlocked">;

@@ -70,11 +70,8 @@ export interface MirrorsOptions
   records: Pick<Records, "get" | "put">;
   volumes: NodeVolumes;
   apps: ServiceGroups & ServiceDependencies & VolumeWriters;
-  /**
-   * Moves a workload to any other node, together with the workloads that share its volumes. Yields the steps
-   * of the move.
-   */
-  move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
+  /** Moves a workload to any other node, together with the workloads that share its volumes. */
+  move: (id: string, signal: AbortSignal) => Promise<void>;
   eligibility: GroupEligibility;
   registry: Registry;
 }
@@ -204,7 +201,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     apps,
     takeoverQueue: new TakeoverQueue(),
     resyncs: new ResyncOrder(),
-    moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
+    moveAway: (id) => move(id, signal),
     evacuate(from, isWanted) {
       const ids = core.list()
         .filter(({ nodeId, workload: { sourceRequest } }) =>

@@ -138,7 +138,8 @@ function details(
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
     ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
-    ...application.pendingMoves,
+    // The status summary already names the moves that are blocked.
+    ...application.pendingMoves.filter((text) => !situation.includes(text)),
     ...volumeLines([application]),
     ...operations,
     ...imageLines(application),

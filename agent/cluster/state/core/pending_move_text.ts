@@ -8,6 +8,7 @@ import type { ListedInstance } from "./reads.ts";
 const CAUSES: Readonly<Record<string, string>> = {
   "drain": ", which is being drained",
   "failed-starts": ", where starts keep failing",
+  "failing-volume": ", which cannot serve the volumes",
 };
 
 /** Returns a sentence that says why `subject`, such as "shop/web.1", has not left its node yet. */

@@ -2163,7 +2163,7 @@ export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
  */
 export type PendingMove = Message<"cluster.services.api.PendingMove"> & {
   /**
-   * Why the workload is to leave its node: "drain" or "failed-starts".
+   * Why the workload is to leave its node: "drain", "failed-starts" or "failing-volume".
    *
    * @generated from field: string cause = 1;
    */
