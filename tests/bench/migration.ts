@@ -8,12 +8,13 @@ import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
 import { type Figures, measureEach, report } from "./scale/figures.ts";
 import { machineFacts } from "./support/agent.ts";
+import { writeRandomFiles } from "./support/random_files.ts";
 import { setting } from "./support/setting.ts";
 
 /** The commit of 0.2.0. */
 const RELEASE = "0a14ecf8";
-/** 200 such folders have 4 GiB. */
-const [FILES_PER_DIRECTORY, FILE_BYTES] = [1_000, 21_475];
+/** 200,000 such files have 4 GiB. */
+const FILE_BYTES = 21_475;
 const PORT = 8090;
 /** Pause between two requests of the visitor, and the time after which a move counts as hanging; milliseconds. */
 const [VISIT_MS, MOVE_MS] = [50, 3_600_000];
@@ -53,7 +54,8 @@ async function moveIn(bundle: string, files: number): Promise<Figures> {
   const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": COMPOSE } });
   await site.compose("up", "--detach");
   const volume = (await docker.ok("volume", "inspect", "--format", "{{.Mountpoint}}", "site_data")).trim();
-  await Promise.all([volume, `${site.dir}/uploads`].map((dir) => writeFiles(dir, files / 2)));
+  const half = { count: files / 2, fileBytes: FILE_BYTES };
+  await Promise.all([volume, `${site.dir}/uploads`].map((dir) => writeRandomFiles(dir, half)));
   const hypercore = async (...args: string[]) => {
     const { code, out, err } = await site.hypercore(args, { bundle, deadlineMs: MOVE_MS });
     if (code !== 0) throw new Error(`hypercore ${args[0]} ended with ${code}: ${err}`);
@@ -71,16 +73,6 @@ async function moveIn(bundle: string, files: number): Promise<Figures> {
       await hypercore("exec", "site/web", "sh", "-c", "busybox find /data /uploads -type f | busybox wc -l"),
     ),
   };
-}
-
-async function writeFiles(cwd: string, count: number): Promise<void> {
-  const script = `head --bytes=${FILES_PER_DIRECTORY * FILE_BYTES} /dev/urandom >block
-    for each in $(seq ${
-    Math.ceil(count / FILES_PER_DIRECTORY)
-  }); do mkdir $each; split --bytes=${FILE_BYTES} block $each/; done
-    rm block; sync --file-system .`;
-  const { success } = await new Deno.Command("sh", { args: ["-ec", script], cwd }).spawn().status;
-  if (!success) throw new Error(`Cannot write files to "${cwd}"`);
 }
 
 /** Returns the sum of the gaps between two pages in which a request has failed or a second has passed, milliseconds. */

@@ -6,7 +6,8 @@ import { until } from "../../support/until.ts";
 import { PATIENCE_MS } from "../scale/systems.ts";
 
 const TRANSACTIONS_PER_SECOND = 100;
-const COMMIT = "insert into probes default values returning extract(epoch from pg_postmaster_start_time())";
+const COMMIT =
+  "insert into probes default values returning id, extract(epoch from pg_postmaster_start_time())";
 /** Both clients connect again after an error. They end with the script's input. */
 const SCRIPT = `
   while :; do pgbench -n -c 4 -R ${TRANSACTIONS_PER_SECOND} -T 86400 "$SERVER" >/dev/null; sleep 0.5; done &
@@ -22,6 +23,8 @@ export interface Wait {
 
 /** pgbench at a steady rate, and a client that commits a row to the table `probes` every 20 ms. */
 export class Clients implements AsyncDisposable {
+  /** The ids of the rows whose commits were confirmed. */
+  readonly confirmedIds: number[] = [];
   readonly #process: Deno.ChildProcess;
   #lastMs = 0;
   #longest: Wait = { whole: 0, untilStart: 0 };
@@ -35,7 +38,7 @@ export class Clients implements AsyncDisposable {
     };
     const streams = { stdin: "piped", stdout: "piped", stderr: "null" } as const;
     this.#process = host.spawn("setsid", ["sh", "-c", SCRIPT], { env, ...streams });
-    createInterface(Readable.from(this.#process.stdout)).on("line", (line) => this.#note(Number(line)));
+    createInterface(Readable.from(this.#process.stdout)).on("line", (line) => this.#note(line));
   }
 
   /** Returns the longest wait from the last commit before `work` to the first one after it. */
@@ -52,8 +55,10 @@ export class Clients implements AsyncDisposable {
     await this.#process.status;
   }
 
-  #note(startSeconds: number): void {
+  #note(line: string): void {
+    const [id, startSeconds] = line.split("|").map(Number);
     if (!(startSeconds > 0)) return;
+    this.confirmedIds.push(id);
     const whole = (Date.now() - this.#lastMs) / 1_000;
     if (whole > this.#longest.whole) {
       this.#longest = { whole, untilStart: startSeconds - this.#lastMs / 1_000 };

@@ -4,6 +4,8 @@ import { type Figures, measureEach, report } from "../scale/figures.ts";
 import { machineFacts } from "../support/agent.ts";
 import { setting } from "../support/setting.ts";
 import { median } from "../support/stats.ts";
+import { MigratedProject } from "./migrated_project.ts";
+import { ProjectSteps } from "./project_steps.ts";
 import { Site } from "./site.ts";
 
 /** The commit of 0.2.0. */
@@ -22,11 +24,14 @@ const failoverWith = (copies: number) => `failover with ${copies} copies, s`;
 
 /**
  * Measures the outages of PostgreSQL under pgbench, and the cost of copies: with 512 MiB and 20,000 files, beside 0.2.0, and once with
- * eight times as much. $SYSTEMS selects among `earlier`, `small` and `large`. Needs about 30 GiB of disk. Returns Markdown.
+ * eight times as much. Then takes a project from Docker through a failover, a resync, a backup and a restore, with 60 MiB and with
+ * 10 GiB in 200,000 files. $SYSTEMS selects among `earlier`, `small`, `large`, `tiny-project` and `project`. Needs about 60 GiB of disk.
+ * Returns Markdown.
  */
 export async function largeBench(): Promise<string> {
   const facts = machineFacts(), rounds = setting("HYPERCORE_ROUNDS", 3);
-  await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [true, false] });
+  const needsEarlier = Deno.env.get("SYSTEMS")?.includes("earlier") ?? true;
+  await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [needsEarlier, false] });
   const atSmallSize = async (bundle: string) => {
     await using site = await Site.create(bundle, 1);
     return { ...await medians(rounds, () => copies(site)), ...await medians(rounds, () => outages(site)) };
@@ -38,6 +43,8 @@ export async function largeBench(): Promise<string> {
       await using site = await Site.create(builds.bundleOf(1), 8);
       return { ...await medians(1, () => outages(site)), ...await failovers(site) };
     },
+    "tiny-project": () => migratedProject(builds.bundleOf(1), 1),
+    project: () => migratedProject(builds.bundleOf(1), 200),
   });
   const { earlier = {}, small = {}, large = {} } = results;
   const tables = report(results, [
@@ -53,6 +60,18 @@ export async function largeBench(): Promise<string> {
     { title: "failover, 3 copies ÷ 2", of: large[failoverWith(3)], by: large[failoverWith(2)], atMost: 1.5 },
   ]);
   return `${facts}; medians of ${rounds} at the small size\n\n${tables}`;
+}
+
+async function migratedProject(bundle: string, units: number): Promise<Figures> {
+  await using project = await MigratedProject.create(bundle);
+  const steps = new ProjectSteps(project, units);
+  await steps.fill();
+  await steps.migrate();
+  await steps.failOver();
+  await steps.resync();
+  await steps.backUp();
+  await steps.restore();
+  return steps.figures;
 }
 
 async function medians(rounds: number, measure: () => Promise<Figures>): Promise<Figures> {

@@ -1,14 +1,13 @@
 import { setTimeout as delay } from "node:timers/promises";
-import type { LiveAgent } from "../../e2e/support/live_agent.ts";
-import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { DATA, IMAGE } from "../../e2e/support/postgres_table.ts";
 import { DelayRelay } from "../../support/delay_relay.ts";
 import { TestLan } from "../../support/lan.ts";
 import { postgresImage } from "../../support/postgres.ts";
 import { until } from "../../support/until.ts";
 import { usedDuring } from "../scale/figures.ts";
-import { Hypercore, PATIENCE_MS } from "../scale/systems.ts";
+import { PATIENCE_MS } from "../scale/systems.ts";
 import { Clients } from "./clients.ts";
+import { MirroredNodes } from "./mirrored_nodes.ts";
 
 const NODES = 4;
 const VOLUMES = ["site_db", "site_files"];
@@ -17,8 +16,6 @@ const [SCALE, DIRECTORIES] = [29, 20];
 /** Accounts in 16 pages, which are two blocks of a dirty bitmap. */
 const ACCOUNTS_APART = 976;
 const PEER_PORTS = { first: 7946, last: 7946 };
-/** Pause before each question to the cluster, whose answers would otherwise count as the cost of a copy; milliseconds. */
-const POLL_MS = 1_000;
 /** Time in which the nodes come to rest after a change, and for which their idle cost is measured; milliseconds. */
 const IDLE_MS = 5_000;
 /** Traffic that shows that a catch-up has begun, bytes. */
@@ -31,7 +28,8 @@ export interface Transfer {
 }
 
 /** The application `site`: PostgreSQL and a tree of files, on two mirrored volumes. The first node only takes commands and connections. */
-export class Site extends Hypercore {
+export class Site extends MirroredNodes {
+  protected readonly volumes = VOLUMES;
   #catchUps = 0;
 
   /** Starts the agents of a bundle, and fills the volumes with `units` × 512 MiB. */
@@ -54,23 +52,10 @@ export class Site extends Hypercore {
     await this.untilInSync(count);
   }
 
-  /** Waits until both volumes have exactly `count` copies in sync. Returns the agents of the first one's, beginning with its holder. */
-  untilInSync(count: number): Promise<LiveAgent[]> {
-    return until(`the volumes have ${count} copies in sync`, async () => {
-      await delay(POLL_MS);
-      const volumes = (await volumesOn(this.agents[0])).filter(({ name }) => VOLUMES.includes(name));
-      const lists = volumes.map(({ node, copies = [] }) =>
-        new Set([node, ...copies.filter(({ state }) => state === "in sync").map((copy) => copy.node)])
-      );
-      if (lists.filter(({ size }) => size === count).length < VOLUMES.length) return undefined;
-      return [...lists[0]].map((node) => this.agents.find(({ name }) => name === node)!);
-    }, PATIENCE_MS);
-  }
-
   /** Measures the return of a mirror that has missed a write to every other block of the accounts. */
   async catchUp(): Promise<Transfer> {
     const [primary, mirror] = await this.untilInSync(2);
-    await this.#cutOff(mirror);
+    await this.cutOff(mirror);
     await this.untilInSync(1);
     // An update moves its rows to the end of the table, so each needs other ones.
     const rows = `aid % ${ACCOUNTS_APART} = ${this.#catchUps++}`;
@@ -99,20 +84,6 @@ export class Site extends Hypercore {
     return transfer;
   }
 
-  /** Ends a machine, and keeps its kernel from refusing connections. */
-  async kill(victim: LiveAgent): Promise<void> {
-    victim.signal("SIGSTOP");
-    await this.#cutOff(victim);
-    await victim.killMachine();
-  }
-
-  /** Starts the machines that were killed. */
-  async revive(): Promise<void> {
-    await this.lan.heal();
-    for (const agent of this.agents.filter(({ pid }) => pid === undefined)) await agent.run();
-    await this.formed();
-  }
-
   async #deploy(units: number): Promise<void> {
     const [first, ...others] = this.agents, image = await postgresImage();
     await first.end("SIGTERM");
@@ -137,7 +108,7 @@ export class Site extends Hypercore {
     );
     await this.command("deploy", "--file", file, "--project-name", "site");
     await this.#sh(`pgbench --initialize --quiet --scale ${SCALE * units}
-      psql -c 'create table probes ()' -c checkpoint
+      psql -c 'create table probes (id serial)' -c checkpoint
       for i in $(seq ${DIRECTORIES * units}); do
         mkdir /files/$i; for j in $(seq 1000); do printf '%4096s' $i/$j >/files/$i/$j; done
       done
@@ -153,11 +124,6 @@ export class Site extends Hypercore {
       mibPerSecond: sentBytes / 2 ** 20 / seconds,
       cpuSecondsPerGib: (cpuSeconds - idle.cpuSeconds * seconds / idle.seconds) / (sentBytes / 2 ** 30),
     };
-  }
-
-  #cutOff(agent: LiveAgent): Promise<void> {
-    const index = this.agents.indexOf(agent);
-    return this.lan.cut([index], [...this.agents.keys()].filter((each) => each !== index));
   }
 
   #sh(script: string): Promise<string> {
