@@ -14,10 +14,11 @@ export interface Io {
   out(text: string | Uint8Array): Promise<void>;
   err(text: string | Uint8Array): Promise<void>;
   /**
-   * Shows status lines on standard error until the next output or status replaces them. Absent unless
-   * standard error is a terminal.
+   * Shows status lines on standard error until the next output erases them, or until a new status replaces
+   * that part of the display. The part `step` is above `progress`, which is the default. Absent unless standard
+   * error is a terminal.
    */
-  status?(text: string): Promise<void>;
+  status?(text: string, part?: "step" | "progress"): Promise<void>;
   stdin(): ReadableStream<Uint8Array>;
   readonly stdinIsTerminal: boolean;
   readonly stdoutIsTerminal: boolean;
@@ -127,7 +128,9 @@ export function withStatus(
   const [ERASE_BELOW, NO_WRAP, WRAP] = ["\r\x1b[J", "\x1b[?7l", "\x1b[?7h"];
   let isShown = false;
   let drawn = Promise.resolve();
-  const status = (text: string) => {
+  let parts = { step: "", progress: "" };
+  const draw = () => {
+    const text = parts.step + parts.progress;
     if (text === "" && !isShown) return drawn;
     isShown = text !== "";
     // Move the cursor back to the first status line, so that output that another program prints in the
@@ -135,8 +138,13 @@ export function withStatus(
     const lines = isShown ? `${NO_WRAP}${text}${WRAP}\x1b[${text.split("\n").length - 1}A` : "";
     return drawn = drawn.then(() => err(ERASE_BELOW + lines));
   };
+  const status: Io["status"] = (text, part = "progress") => {
+    parts[part] = text;
+    return draw();
+  };
   const erasing = (write: Io["out"]): Io["out"] => async (text) => {
-    await (typeof text === "string" ? status("") : drawn);
+    if (typeof text === "string") parts = { step: "", progress: "" };
+    await (typeof text === "string" ? draw() : drawn);
     await write(text);
   };
   return { out: erasing(out), err: erasing(err), status };

@@ -3,14 +3,10 @@ import { type VolumeOperation, VolumeService } from "../../proto/gen/hypercore/v
 import { sleep } from "../../runtime/lib/async.ts";
 import { type OperationKind, operationText } from "../../runtime/lib/wording/progress_text.ts";
 import type { Io } from "../io.ts";
+import { PIPE_MS, TERMINAL_MS } from "../output/elapsed_time.ts";
 import { formatLines } from "../output/mod.ts";
 import type { Api } from "./mod.ts";
 
-/**
- * Interval between progress reports on a terminal and on other outputs, in milliseconds. A command that
- * finishes sooner prints none.
- */
-const [TERMINAL_MS, PIPE_MS] = [1_000, 10_000];
 /** Maximum number of operations in a progress report. An extra line counts the rest. */
 const MAX_SHOWN = 10;
 

@@ -4,12 +4,13 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
-import type { Progress } from "../../../runtime/lib/progress.ts";
+import type { OnProgress } from "../../../runtime/lib/progress.ts";
 import { noteLastPass } from "../../../runtime/managed_directories/late_edits.ts";
 import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
+import type { Operation } from "./operations.ts";
 
 /**
  * How often to check that copying a host directory into a volume is not using up the disk's reserved free
@@ -52,7 +53,16 @@ export class DirectoryCopies {
     const { volumes } = this.#options;
     const name = request.volume;
     using stack = new DisposableStack();
-    const copy = await this.#begin(request, { stack, signal });
+    let operation: Operation | undefined;
+    const listed = async <T>(totalBytes: number, pass: () => Promise<T>) => {
+      using _listed = operation = volumes.operations.begin(name, { kind: "import", totalBytes });
+      return await pass();
+    };
+    const onProgress: OnProgress = ({ doneBytes }) => operation?.report({ doneBytes });
+    const copy = await listed(
+      Number(request.sizeBytes),
+      () => this.#begin(request, { stack, onProgress, signal }),
+    );
     signal.throwIfAborted();
     let steps: Promise<unknown> = Promise.resolve();
     this.#prepared.set(name, async (step, call) => {
@@ -65,7 +75,8 @@ export class DirectoryCopies {
           throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
         }
         if (step === "finish") await noteLastPass({ store: volumes.store, volume: name });
-        await this.#whileSpaceLasts(copy[step], scope.signal);
+        // The amount of changed data is unknown, so this pass has no total.
+        await listed(0, () => this.#whileSpaceLasts(copy[step], scope.signal));
       }));
     });
     onPrepared();
@@ -91,14 +102,11 @@ export class DirectoryCopies {
    */
   async #begin(
     request: PrecopyRequest,
-    { stack, signal }: { stack: DisposableStack; signal: AbortSignal },
+    { stack, onProgress, signal }: { stack: DisposableStack; onProgress: OnProgress; signal: AbortSignal },
   ): Promise<StagedCopy> {
     const { sources, volumes } = this.#options;
-    const { volume, sizeBytes } = request;
-    using operation = volumes.operations.begin(volume, { kind: "import", totalBytes: Number(sizeBytes) });
-    const onProgress = ({ doneBytes }: Progress) => operation.report({ doneBytes });
     const copy = stack.use(
-      await sources.copy(request, { target: volumes.store.dataPath(volume), onProgress }),
+      await sources.copy(request, { target: volumes.store.dataPath(request.volume), onProgress }),
     );
     await this.#create(request, signal);
     await this.#whileSpaceLasts(copy.begin, signal);

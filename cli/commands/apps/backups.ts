@@ -10,6 +10,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
+import { withElapsedTime } from "../../output/elapsed_time.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { resolveApplication } from "../project.ts";
 
@@ -21,6 +22,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: BACKING_UP });
   const { moment, folders, warnings } = await call((apps, call) => apps.backup({ application }, call), {
     action: `Cannot back up "${application}"`,
+    label: `backing up ${application}`,
     options,
     io,
   });
@@ -94,6 +96,7 @@ export async function restore(
       // already say what failed.
       action:
         `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,
+      label: `restoring ${application}`,
       options,
       io,
     },
@@ -227,15 +230,18 @@ export async function acknowledge(given: string | undefined, options: Options, i
   return exitCode.ok;
 }
 
-/** Calls `AppService` without a timeout. `action` is the prefix of error messages. */
+/**
+ * Calls `AppService` without a timeout. `action` is the prefix of error messages. With `label`, a long call shows
+ * its elapsed time.
+ */
 async function call<T>(
   work: (apps: Client<typeof AppService>, call: CallOptions) => Promise<T>,
-  { action, options, io }: { action: string; options: Options; io: Io },
+  { action, label, options, io }: { action: string; label?: string; options: Options; io: Io },
 ): Promise<T> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  return await work(api.client(AppService), interrupt.callOptions)
-    .catch(api.failure(action, interrupt));
+  const result = work(api.client(AppService), interrupt.callOptions).catch(api.failure(action, interrupt));
+  return await (label === undefined ? result : withElapsedTime(result, { label, io }));
 }
 
 function restorePointJson({ atMs, volumes, nodes, isLost }: AppMoment) {

@@ -9,6 +9,7 @@ import { apiError } from "../../../client/mod.ts";
 import { openPath } from "../../../compose/project_path.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
+import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import { hasTag } from "../../../../runtime/lib/error_tags.ts";
@@ -126,7 +127,9 @@ export class Copier implements Disposable {
   async catchUp(): Promise<void> {
     // Copy the largest directories first. The smaller ones then take little time, so few new changes
     // accumulate in the large ones before the services stop.
-    for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
+    for (const { label, volume } of largestFirst(this.#direct)) {
+      await this.#show(`checking ${label} for changes`, this.#pass({ volume, isLast: false }));
+    }
   }
 
   /**
@@ -136,7 +139,8 @@ export class Copier implements Disposable {
   async finish(): Promise<void> {
     const { api, interrupt, io } = this.#deployment;
     await io.err(formatLines(this.#direct.map(({ label }) => `copying the last changes in ${label}`)));
-    await allDone(this.#direct.map(({ volume }) => this.#pass({ volume, isLast: true })));
+    const passes = this.#direct.map(({ volume }) => this.#pass({ volume, isLast: true }));
+    await this.#show("copying the last changes", allDone(passes));
     for (const { label, path, volume, to } of this.#transfers.filter(({ isDirect }) => !isDirect)) {
       await io.err(formatLines([`copying all of ${label}`]));
       using source = openPath({ realPath: path });
@@ -164,8 +168,12 @@ export class Copier implements Disposable {
       { path, volume, sizeBytes: BigInt(sizeBytes), ...settings },
       { signal: AbortSignal.any([ending.signal, interrupt.signal]), timeoutMs: 0 },
     )[Symbol.asyncIterator]();
-    await stream.next().catch(api.failure(action, interrupt));
+    await this.#show(`copying ${label}`, stream.next()).catch(api.failure(action, interrupt));
     stream.next().catch(() => {}); // Ignore errors of this stream. If it breaks, the next call to the agent reports that.
+  }
+
+  #show<T>(label: string, step: Promise<T>): Promise<T> {
+    return withElapsedTime(step, { label, io: this.#deployment.io });
   }
 
   async #pass(request: { volume: string; isLast: boolean }): Promise<void> {

@@ -13,6 +13,7 @@ import { sleep } from "../../../../runtime/lib/async.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
+import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { Attempt } from "../plan/planned.ts";
@@ -125,7 +126,12 @@ export async function reportManagedDirectories(all: readonly ConvertingDeploymen
   const [{ known, io }] = all;
   using interrupt = untilInterrupted(io);
   const states: CoverStatus[] = [];
-  for (const each of all) states.push(...await settle(each, { interrupt, awaitsInspection: true }));
+  for (const each of all) {
+    const inspection = settle(each, { interrupt, awaitsInspection: true });
+    states.push(
+      ...await withElapsedTime(inspection, { label: "checking the old directories for late changes", io }),
+    );
+  }
   const taken = states.filter(({ state, problem }) => state !== "pending" && problem === "");
   const warnings = taken.flatMap((each) => [
     ...each.warning.split("\n").filter(Boolean),

@@ -21,7 +21,7 @@ export class LoggedOutput {
       ...io,
       out: logged(io.out),
       err: logged(io.err),
-      status: status && ((text) => this.#show(() => status(text))),
+      status: status && ((text, part) => this.#show(() => status(text, part))),
     };
   }
 

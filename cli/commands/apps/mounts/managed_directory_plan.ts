@@ -17,6 +17,7 @@ import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { nodeVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import { CommandError } from "../../../exit.ts";
+import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { isIncomplete } from "./copy_record.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
@@ -108,14 +109,14 @@ export function applyManagedDirectoryPlan(
  */
 async function withVolumes(paths: readonly string[], deployment: Deployment): Promise<CopiedDirectory[]> {
   if (paths.length === 0) return [];
-  const { project: { application }, api, action } = deployment;
+  const { project: { application }, api, action, io } = deployment;
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   const taken = volumes.map(({ name }) => name).filter((name) => !isIncomplete(name, deployment));
   const nameOf = (path: string, count = 1): string => {
     const name = nodeVolumeName(application.name, { path, count });
     return taken.includes(name) ? nameOf(path, count + 1) : name;
   };
-  return await Promise.all(
+  const measured = Promise.all(
     paths.map(async (path) => ({
       label: path,
       path,
@@ -123,6 +124,7 @@ async function withVolumes(paths: readonly string[], deployment: Deployment): Pr
       sizeBytes: await diskUsage(path),
     })),
   );
+  return await withElapsedTime(measured, { label: "measuring the size of the directories", io });
 }
 
 function paragraphOf(plan: Omit<ManagedDirectoryPlan, "paragraph">, facts: ManagedDirectoryFacts): Paragraph {

@@ -5,6 +5,7 @@ import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { CommandError } from "../../../exit.ts";
+import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
@@ -115,13 +116,17 @@ export async function survey(
   const problem = moveProblem(move, copies);
   if (problem !== undefined) throw new CommandError(problem);
   const idMaps = copies.length > 0 || has("userns", info) ? idMapsOfEngine(info, deployment.io) : undefined;
+  const measured = Promise.all(
+    copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
+  );
   return {
     ...move,
     engine,
     others,
-    copies: await Promise.all(
-      copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
-    ),
+    copies: await withElapsedTime(measured, {
+      label: "measuring the size of Docker's volumes",
+      io: deployment.io,
+    }),
     kept: all.filter(({ volume }) => kept.includes(volume)),
     ...await findImages(move, engine),
     idMaps,
