@@ -17,7 +17,7 @@ import {
   requestEnrolment,
 } from "../cluster/members/enrol_client.ts";
 import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/members/gossip_keys.ts";
-import { parseJoinToken } from "../cluster/members/join_token.ts";
+import { JOIN_TOKEN_VARIABLE, parseJoinToken, TOKEN_WITHOUT_ADDRESS } from "../cluster/members/join_token.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import { prefixOf } from "../cluster/subnets/core/cidr.ts";
 import { lastingAddress, OwnAddress } from "../cluster/state/own_address.ts";
@@ -53,7 +53,7 @@ export interface NodeKeysOptions extends Partial<MachineRoutes> {
 /**
  * Loads the keys of this node's cluster. A new node with a join token is first enrolled by a member. A new node without members to
  * join creates a cluster. If a new node has members to join but no join token, throws an Error that names the command to create
- * one.
+ * one. Also throws if a new node has a join token but no members to join.
  *
  * With `insecure`, or on loopback, a node that has neither keys nor a join token runs without keys. A node that has keys always uses them.
  */
@@ -71,6 +71,7 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   }
   if (cluster.joinToken === undefined && (insecure || isLocal)) return { ring: await loadRing() };
   if (cluster.joinToken !== undefined) {
+    if (cluster.joins.length === 0) throw new Error(TOKEN_WITHOUT_ADDRESS);
     const enrolment = await askMembers(config, options);
     const proven = lastingAddress(enrolment.ownHost!, readMachineNetwork(config.entry?.addresses));
     if (isAutomatic(cluster) && proven !== undefined) await rememberAddress(dataDir, proven);
@@ -82,7 +83,8 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   if (cluster.joins.length > 0) {
     throw new Error(
       `Cannot join "${cluster.joins[0]}": this node is not a member yet; ` +
-        `run "hypercore node join-token create" on a member, and start this agent with the line it prints; ` +
+        `run "hypercore node join-token create" on a member, and start this agent with the line it prints, ` +
+        `or with the token in ${JOIN_TOKEN_VARIABLE}; ` +
         "--insecure joins a cluster without keys",
     );
   }

@@ -413,3 +413,16 @@ Deno.test("a revocation names the members that keep keys which the revoked node 
   const { missing } = await n1.call("hypercore.v1.ClusterAdminService/Revoke", { node: "n3" });
   assert.deepEqual(missing, ["n2"]);
 });
+
+Deno.test("a new node with a join token but no address creates no cluster", async () => {
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-join-" });
+  await using undo = new AsyncDisposableStack();
+  undo.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const cluster = { ...TEST_CONFIG.cluster, joins: [], joinToken: `hcj_${"a".repeat(32)}` };
+  const options = { identity: memoryIdentity(), log: silentLog, signal: new AbortController().signal };
+  await assert.rejects(
+    openKeys({ ...TEST_CONFIG, insecure: false, dataDir, cluster }, options),
+    /HYPERCORE_JOIN_TOKEN is set, but no address to join is given/,
+  );
+  assert.deepEqual([...Deno.readDirSync(dataDir)], []);
+});

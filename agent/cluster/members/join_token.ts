@@ -2,6 +2,12 @@ import { hkdfSync } from "node:crypto";
 
 /** Prefix of join tokens, which distinguishes them from gossip keys. */
 export const JOIN_TOKEN_PREFIX = "hcj_";
+/** Environment variable with the join token for addresses that are given without one. */
+export const JOIN_TOKEN_VARIABLE = "HYPERCORE_JOIN_TOKEN";
+/** Error message for a new node that has a join token but no address, and would create a cluster of its own. */
+export const TOKEN_WITHOUT_ADDRESS =
+  `Cannot join: ${JOIN_TOKEN_VARIABLE} is set, but no address to join is given; ` +
+  "add --join HOST, or unset the variable to create a new cluster";
 const ID_BYTES = 6;
 const SECRET_BYTES = 18;
 const KEY_BYTES = 32;

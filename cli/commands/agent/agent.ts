@@ -1,3 +1,4 @@
+import { JOIN_TOKEN_VARIABLE } from "../../../agent/cluster/members/join_token.ts";
 import type { AgentConfig } from "../../../agent/config.ts";
 import { awaitDisk, managedDirectoriesRoot, missingDisk } from "../../../agent/node/data_disk.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
@@ -9,6 +10,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { JOURNALS, openJournals, startCleanupProcess } from "../apps/journal/files.ts";
+import { joinTokenIn } from "../../options/join_token.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
@@ -23,6 +25,8 @@ import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.t
  */
 export async function agent(address: string | undefined, options: AgentOptions, io: Io): Promise<number> {
   const config = agentConfig(address, options, Deno.hostname(), io.readTextFile);
+  config.cluster.joinToken ??= joinTokenIn(io.environment());
+  removeSecretVariables();
   const log = stderrLog(config);
   if (!hideSecretArguments(Deno.args)) {
     log.warn("a key or token on this command line is visible in the process list; use --encrypt @FILE");
@@ -32,9 +36,6 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   } catch (error) {
     log.warn("cannot disable core dumps, which would contain the agent's keys", { error: reasonOf(error) });
   }
-  // Remove secrets from the environment, because containerd and its shims would inherit them and can dump
-  // core.
-  for (const flag of ["encrypt", "join", "token"]) Deno.env.delete(envName(flag));
   const notifySocket = io.env("NOTIFY_SOCKET");
   // Child processes such as containerd must not inherit NOTIFY_SOCKET, because they would notify systemd too.
   Deno.env.delete("NOTIFY_SOCKET");
@@ -113,6 +114,15 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   } finally {
     for (const stop of stops) stop();
   }
+}
+
+/**
+ * Removes keys and tokens from this process's environment. Otherwise child processes, such as containerd and
+ * its shims, would inherit them, and could write them to a core dump.
+ */
+export function removeSecretVariables(): void {
+  for (const flag of ["encrypt", "join", "token"]) Deno.env.delete(envName(flag));
+  Deno.env.delete(JOIN_TOKEN_VARIABLE);
 }
 
 /** Runs `hypercore agent --stop-workloads`. Stops the workloads that a stopped agent has left running. */

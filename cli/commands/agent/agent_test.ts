@@ -75,3 +75,12 @@ Deno.test("floating addresses are spelled alike, and must fit the other flags", 
   const nine = Array.from({ length: 9 }, (_, at) => `10.0.0.${at + 1}`).join(" --floating-address ");
   assert.throws(() => entryOf(...nine.split(" ")), /at most 8 addresses/);
 });
+
+Deno.test("a malformed HYPERCORE_JOIN_TOKEN is rejected without being shown", async () => {
+  for (const value of ["hcj_short", `hcj_${"a".repeat(32)}@n1`]) {
+    const { code, err } = await runCli(["agent", "--join", "n1"], { env: { HYPERCORE_JOIN_TOKEN: value } });
+    assert.equal(code, 2);
+    assert.match(err, /^hypercore: HYPERCORE_JOIN_TOKEN: this is not a join token; set it to/);
+    assert.doesNotMatch(err, /hcj_/);
+  }
+});

@@ -44,14 +44,16 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {
-      const { agent, guardDirectories, releaseDirectories, selfTest, stopWorkloads } = await import(
-        "./agent.ts"
-      );
+      const { agent, guardDirectories, releaseDirectories, removeSecretVariables, selfTest, stopWorkloads } =
+        await import("./agent.ts");
+      const isDaemon = !(flags.selfTest || flags.guardFolders || flags.releaseFolders || flags.stopWorkloads);
+      if (isDaemon) return finish(await agent(address, readAgentOptions(), io));
+      removeSecretVariables();
       if (flags.selfTest) return finish(await selfTest(io));
       const options = readAgentOptions();
       if (flags.guardFolders) return finish(await guardDirectories(options, io));
       if (flags.releaseFolders) return finish(await releaseDirectories(options, io));
-      finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
+      finish(await stopWorkloads(options, io));
     });
   return agent;
 }

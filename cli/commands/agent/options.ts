@@ -459,7 +459,7 @@ function addMembershipOptions(command: Command) {
     .addOption(
       collected(
         "--join <[token@]host[:port]>",
-        "join the cluster of this node; `node join-token create` prints the value",
+        "join the cluster of this node; `node join-token create` prints the value; the token can also be in HYPERCORE_JOIN_TOKEN",
         parseJoin,
       ),
     )

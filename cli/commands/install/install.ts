@@ -3,6 +3,8 @@ import { resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { ALLOWLIST_FILE } from "../../../agent/node/allowances.ts";
 import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts";
+import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
+import { TOKEN_WITHOUT_ADDRESS } from "../../../agent/cluster/members/join_token.ts";
 import { TRIAL_TIMEOUT_MS } from "../../../agent/operations/trial/mod.ts";
 import {
   OldResticError,
@@ -15,7 +17,8 @@ import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { readFirewall } from "../../../runtime/network/firewall/mod.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { joinTokenIn } from "../../options/join_token.ts";
 import {
   type AgentSettings,
   agentStatus,
@@ -97,7 +100,9 @@ export async function install(
   // Plan no steps for the data directory if it is the default one, because systemd creates that itself.
   const isUsual = agent.dataDir === DEFAULT_DATA_DIR && agent.dataMount === undefined;
   const dataSteps = isUsual ? [] : await planDataDirectory(agent, machine);
-  const { join, advertiseAddr: address } = options;
+  const isNode = existsSync(`${machine.root}${agent.dataDir}/${SECRETS_FILE}`);
+  const join = joinSetting(options.join, { environment: io.environment(), isNode });
+  const { advertiseAddr: address } = options;
   const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
   const entry = ingressConfig(options);
   const { dataDir } = agent;
@@ -111,7 +116,6 @@ export async function install(
   };
   const newSettings = changedSettings(flags, { machine, dataDir });
   if (entry !== undefined && machine.root === "" && Deno.uid() === 0) {
-    const isNode = existsSync(`${dataDir}/${SECRETS_FILE}`);
     await checkGivenIngress(entry, { dataDir, isNode, isJoining: join !== undefined, io });
   }
   const binary = options.binary === undefined
@@ -253,6 +257,27 @@ async function forPackage<T extends Layout>(
   const path = executablePath(PACKAGE_LAYOUT);
   await io.out(`the agent runs ${path}, from the package hypercore\n`);
   return { ...options, ...PACKAGE_LAYOUT, binary: machine.root + path };
+}
+
+/**
+ * Returns the value of `--join` for the settings file. If the value has no join token, adds the token from
+ * the environment, because the systemd service does not inherit this command's environment. Throws
+ * {@linkcode UsageError}.
+ */
+function joinSetting(
+  join: string | undefined,
+  { environment, isNode }: { environment: Record<string, string>; isNode: boolean },
+): string | undefined {
+  if (join === undefined) {
+    if (!isNode && joinTokenIn(environment) !== undefined) throw new UsageError(TOKEN_WITHOUT_ADDRESS);
+    return undefined;
+  }
+  const addresses = parseJoin(join);
+  if (addresses.some(({ token }) => token !== undefined)) return join;
+  const token = joinTokenIn(environment);
+  if (token === undefined) return join;
+  // Leave out any gossip key. A node that joins with a token gets the gossip keys from the cluster.
+  return `${token}@${addresses.map(({ address }) => address).join()}`;
 }
 
 /**

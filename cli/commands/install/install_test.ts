@@ -418,6 +418,26 @@ Deno.test("install --join replaces the address of a machine that has not joined 
   assert.equal(machine.calls.at(-1), "restart hypercore.service");
 });
 
+Deno.test("install stores the token of HYPERCORE_JOIN_TOKEN, unless --join has one", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  const [token, other] = [`hcj_${"a".repeat(32)}`, `hcj_${"b".repeat(32)}`];
+  const lines = () => machine.read("/etc/default/hypercore").match(/^HYPERCORE_JOIN.*/gm);
+  machine.env = { HYPERCORE_JOIN_TOKEN: token };
+  await assert.rejects(machine.run(install, { binary }), /HYPERCORE_JOIN_TOKEN is set, but no address/);
+  assert.deepEqual(machine.calls.filter((call) => /start|enable/.test(call)), []);
+
+  await machine.run(install, { binary, join: `${other}@n1` });
+  assert.deepEqual(lines(), [`HYPERCORE_JOIN=${other}@n1`]);
+  assert.doesNotMatch(await machine.run(install, { binary, join: "n1,n2", dryRun: true }), /hcj_/);
+  assert.doesNotMatch(await machine.run(install, { binary, join: "n1,n2" }), /hcj_/);
+  assert.deepEqual(lines(), [`HYPERCORE_JOIN=${token}@n1,n2`]);
+
+  Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/cluster.keyring`, "");
+  assert.match(await machine.run(install, { binary, join: "n1,n2" }), /nothing to change/);
+  assert.match(await machine.run(install, { binary }), /nothing to change/);
+});
+
 Deno.test("install --advertise-addr sets the address, with the port of the cluster", async () => {
   using machine = new FakeMachine();
   const binary = machine.build("1.0.0");

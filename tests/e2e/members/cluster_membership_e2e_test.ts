@@ -59,7 +59,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       const attempts: [string[], RegExp][] = [
         [
           ["--join", TestLan.address(0)],
-          /Cannot join .*10\.77\.0\.1.* not a member yet; run .*join-token create/,
+          /Cannot join .*10\.77\.0\.1.* not a member yet; run .*join-token create.*HYPERCORE_JOIN_TOKEN/,
         ],
         [["--encrypt", key, "--join", TestLan.address(0)], /Cannot join .* not a member yet/],
         [["--join", join], /Cannot join .*the join token is unknown, has expired or is used up/],
@@ -75,7 +75,11 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
 
   const seed = await joinAddress(n1, { uses: 2 });
   const n2 = await prepare(1, "--join", seed);
-  const n3 = await prepare(2, "--join", seed);
+  const [seedToken, seedAddress] = seed.split("@");
+  const n3 = await prepare(2, "--join", seedAddress);
+  n3.wrapper = ["env", `HYPERCORE_JOIN_TOKEN=${seedToken}`];
+  // The token in n2's flag must take precedence over this one, which the cluster does not know.
+  n2.wrapper = ["env", `HYPERCORE_JOIN_TOKEN=hcj_${"a".repeat(32)}`];
   const agents = [n1, n2, n3];
   let ids: string[] = [];
   /**
@@ -104,12 +108,12 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     await n2.run();
     await n1.run();
     await isWhole(agents);
-    for (const { pid } of [n2, n3]) {
-      const commandLine = await Deno.readTextFile(`/proc/${pid}/cmdline`);
-      assert.match(commandLine, /--join\0\*+@/, "the process list hides the key");
-    }
+    const commandLine = await Deno.readTextFile(`/proc/${n2.pid}/cmdline`);
+    assert.match(commandLine, /--join\0\*+@/, "the process list hides the key");
     ids = await Promise.all(agents.map(async (agent) => (await memberOf(agent, agent.name))!.id));
     assert.equal(new Set(ids).size, 3);
+    assert.deepEqual(processesWith(seedToken), [n3.pid], "no child inherits HYPERCORE_JOIN_TOKEN");
+    assert(!(await Deno.readTextFile(n3.logFile)).includes(seedToken));
     for (const agent of agents) {
       const members = await Promise.all(agents.map(({ name }) => memberOf(agent, name)));
       assert.deepEqual(members.map((member) => member?.id), ids);
@@ -143,8 +147,9 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     "a restarted agent rejoins from its snapshot, without --join, as the same node",
     async () => {
       const { flags } = n3;
-      n3.flags = flags.filter((flag) => flag !== "--join" && flag !== seed);
+      n3.flags = flags.filter((flag) => flag !== "--join" && flag !== seedAddress);
       await n3.run();
+      n3.wrapper = [];
       await isWhole(agents);
       assert.equal((await memberOf(n1, "n3"))?.id, ids[2]);
       await until("n1 serves it again", async () => /Hello/.test(await n1.page(id)));
@@ -508,4 +513,16 @@ async function follow(agent: LiveAgent) {
     return stream.shows({ what: `ready-${agent.name}` });
   });
   return stream;
+}
+
+/** Returns the ids of the processes that were started with `text` in their environment. */
+function processesWith(text: string): number[] {
+  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter(Number.isInteger);
+  return pids.filter((pid) => {
+    try {
+      return Deno.readTextFileSync(`/proc/${pid}/environ`).includes(text);
+    } catch {
+      return false; // The process has exited, or is a kernel thread.
+    }
+  });
 }
