@@ -179,6 +179,11 @@ export class Serf implements AsyncDisposable {
     return { membership, intents, queries, events, total: membership + intents + queries + events };
   }
 
+  /** Number of messages that were dropped because one of the queues of {@linkcode queueDepth} was full. */
+  get droppedBroadcasts(): number {
+    return this.#core.sizes.dropped + this.#core.memberlist.counters.broadcastsDropped;
+  }
+
   /** Maximum sizes of events, queries and responses. */
   get limits(): PayloadLimits {
     return payloadLimits(this.#core);

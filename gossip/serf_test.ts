@@ -9,6 +9,7 @@ import {
   type SerfEvent,
   type SerfOptions,
 } from "./mod.ts";
+import { DEFAULT_SERF_CONFIG } from "./serf/config.ts";
 
 const LOOPBACK = { host: "127.0.0.1", port: 0 };
 /** Steps of the fake clock in which a response arrives long before the timeout of its query. */
@@ -175,4 +176,15 @@ Deno.test("queue depth counts queued messages and returns to zero", async () => 
     assert.ok(performance.now() < end, "the queues do not drain");
     await time.tick(20);
   }
+});
+
+Deno.test("only messages that do not fit into the queue count as dropped", async () => {
+  await using a = await member("a", { eager: false });
+  await using b = await member("b");
+  await b.join([at(a)]);
+  const sendEvents = (count: number) => Array.from({ length: count }, (_, n) => a.userEvent(`e${n}`));
+  sendEvents(DEFAULT_SERF_CONFIG.maxQueueDepth);
+  assert.equal(a.droppedBroadcasts, 0);
+  sendEvents(5);
+  assert.equal(a.droppedBroadcasts, 5);
 });

@@ -18,7 +18,7 @@ Deno.test("cluster metrics count the core's events", async () => {
   bench.advance(30_000);
 
   const registry = new Registry();
-  const membership = { members: () => new Map(), serf: { queueDepth: { total: 3 } } };
+  const membership = { members: () => new Map(), serf: { queueDepth: { total: 3 }, droppedBroadcasts: 4 } };
   const events = { readers: 2, cutOff: 5 };
   addClusterMetrics(registry, fake<Cluster>({ membership, core: a, events }));
   const body = await registry.metrics();
@@ -28,7 +28,7 @@ Deno.test("cluster metrics count the core's events", async () => {
   assert.equal(value("hypercore_event_readers_cut_off_total"), 5);
   assert.equal(value("hypercore_reschedules_total"), 1);
   assert.equal(value("hypercore_copies_ended_total"), 0);
-  assert.ok(value("hypercore_broadcast_skipped_total") > 5);
+  assert.equal(value("hypercore_broadcast_skipped_total"), 4, "heartbeats do not count");
 });
 
 Deno.test("proxy metrics sum refused and cut connections over all workers", () => {

@@ -16,6 +16,7 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { fakeMachine, TEST_CONFIG } from "../../tests/cluster/nodes.ts";
+import { until } from "../../tests/support/until.ts";
 import { memoryIdentity, verifyBeacon } from "../trust/beacon/testing.ts";
 import type { AgentConfig } from "../config.ts";
 import type { Images } from "../storage/images/images.ts";
@@ -328,6 +329,8 @@ Deno.test("health checks, metrics and OpenAPI are served", async () => {
   await (await post(`${agent.http}/spawn`, '{"image_ref":"web:1"}')).text();
   const [, metrics] = await text("/metrics");
   assert.match(metrics, /^hypercore_workload_count 1$/m);
+  assert.match(metrics, /^hypercore_broadcast_skipped_total 0$/m);
+  assert.match(metrics, /^hypercore_ibrl_beacon_connected 0$/m);
   assert.match(metrics, /^hypercore_peer_connections\{direction="in"\} 0$/m);
   assert.match(metrics, /^hypercore_peer_pending_connections 0$/m);
   assert.match(metrics, /^hypercore_queries_in_work 0$/m);
@@ -341,6 +344,17 @@ Deno.test("health checks, metrics and OpenAPI are served", async () => {
   const document = JSON.parse((await text("/openapi.json", JSON_HEADERS))[1]);
   assert.equal(document.openapi, "3.1.0");
   assert("/cluster.services.api.ClusterService/Spawn" in document.paths);
+});
+
+Deno.test("hypercore_workload_count leaves out a workload that has exited", async () => {
+  await using agent = await start();
+  const spawned = await post(`${agent.http}/spawn`, '{"image_ref":"web:1","restart":"no"}');
+  agent.engine.exit((await spawned.json()).response.id, 1);
+  await until("the workload is known, but is not counted", async () => {
+    const metrics = await (await fetch(`${agent.http}/metrics`)).text();
+    return /^hypercore_workloads\{status="[\w-]+"\} 1$/m.test(metrics) &&
+      /^hypercore_workload_count 0$/m.test(metrics);
+  });
 });
 
 Deno.test("two agents can run in one process", async () => {

@@ -196,7 +196,7 @@ function observer(registry: Registry): (observation: Observation) => void {
   });
   const changes = new Counter({
     name: "hypercore_state_changes_total",
-    help: "State changes of all workloads",
+    help: "Events of the workloads on this node, such as starts, exits and changes of health",
     registers,
   });
   return (observation) => {
@@ -217,7 +217,11 @@ function addMetrics(
 ): void {
   const registers = [registry];
   const { gauge, counter } = polledMetrics(registry);
-  gauge("hypercore_workload_count", "Workloads on this node", () => manager.list().length);
+  gauge(
+    "hypercore_workload_count",
+    "Workloads that are running on this node",
+    () => manager.list().filter(({ phase }) => phase === "running").length,
+  );
   new Gauge({
     name: "hypercore_workloads",
     help: "Workloads on this node by status",

@@ -292,8 +292,8 @@ export function addClusterMetrics(
   gauge("hypercore_serf_queue_depth", "Queued gossip messages", () => membership.serf.queueDepth.total);
   counter(
     "hypercore_broadcast_skipped_total",
-    "Heartbeats sent instead of an unchanged state",
-    () => core.counters.broadcastsSkipped,
+    "Gossip messages dropped because their queue was full",
+    () => membership.serf.droppedBroadcasts,
   );
   counter(
     "hypercore_states_fetched_total",

@@ -128,20 +128,25 @@ export function verifiedClaim(core: Pick<ClusterCore, "nodes">, nodeId: string):
 
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 
-/** Metrics about beacons. They have the same names as in the upstream Go project. */
+/** Names of the gauge for the registry's connection: upstream's program uses the first, and its guide the second. */
+const CONNECTED_NAMES = ["hypercore_ibrl_beacon_connected", "ibrl_beacon_connected"];
+
+/** Metrics about beacons. The names that begin with `ibrl_` come from upstream's integration guide. */
 class BeaconMetrics {
-  readonly #connected: Gauge;
+  readonly #connected: Gauge[];
   readonly #attestations: Counter;
   readonly #latency: Histogram;
   readonly #refused: Counter;
 
   constructor(registry: Registry) {
     const registers = [registry];
-    this.#connected = new Gauge({
-      name: "ibrl_beacon_connected",
-      help: "Whether this node is registered with the beacon registry; 0 in standalone mode",
-      registers,
-    });
+    this.#connected = CONNECTED_NAMES.map((name) =>
+      new Gauge({
+        name,
+        help: "Whether this node is registered with the beacon registry; 0 in standalone mode",
+        registers,
+      })
+    );
     this.#attestations = new Counter({
       name: "ibrl_beacon_attestations_total",
       help:
@@ -162,7 +167,7 @@ class BeaconMetrics {
       registers,
     });
     for (const via of ["event", "owner", "relay"]) this.#refused.inc({ via }, 0);
-    this.#connected.set(0);
+    for (const gauge of this.#connected) gauge.set(0);
     // Initialize all counters to zero, so that Prometheus counts their first increment when it computes a
     // rate.
     for (const type of ATTESTATION_TYPES) {
@@ -188,7 +193,7 @@ class BeaconMetrics {
       case "state-refused":
         return this.#refused.inc({ via: observation.via });
       case "registry":
-        return this.#connected.set(observation.isConnected ? 1 : 0);
+        return this.#connected.forEach((gauge) => gauge.set(observation.isConnected ? 1 : 0));
     }
   }
 }

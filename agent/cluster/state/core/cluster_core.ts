@@ -663,10 +663,7 @@ export class ClusterCore {
 
   /** Event counters for the metrics. */
   get counters() {
-    return {
-      broadcastsSkipped: this.#broadcaster.skipped + this.#heartbeats.sent,
-      ...this.#context.counters,
-    };
+    return { ...this.#context.counters };
   }
 
   // ---- Processing of an input.

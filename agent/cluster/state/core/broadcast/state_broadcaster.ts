@@ -43,8 +43,6 @@ export class StateBroadcaster {
    */
   #beatMs = Infinity;
   #refuteMs = -Infinity;
-  /** Number of heartbeats gossiped, including those that replace a state change too large for an event. */
-  skipped = 0;
 
   /**
    * Whether this node has written records that it could not broadcast. The next event announces the records'
@@ -138,7 +136,6 @@ export class StateBroadcaster {
     const isNews = isBehind || this.#hasNewRecords;
     if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#beatMs) return [];
     const event = isBehind ? this.#deltaEvent(this.#own.since(this.#announced)) : undefined;
-    if (event === undefined) this.skipped++;
     this.#tokens = Math.max(0, this.#tokens - 1);
     this.#said({ nowMs, isNews });
     return [event ?? this.#heartbeatEvent()];

@@ -50,8 +50,6 @@ export class Heartbeats {
    * and the position in the ring of nodes at which the next round continues.
    */
   #roll = { atMs: -Infinity, next: 0 };
-  /** Number of periodic heartbeats sent. */
-  sent = 0;
 
   constructor(context: CoreContext, options: HeartbeatsOptions) {
     this.#context = context;
@@ -65,7 +63,6 @@ export class Heartbeats {
     const { nowMs, random, ring, own, table } = this.#context;
     if (nowMs < this.nextMs()) return;
     this.#dueMs = nowMs + HEARTBEAT_MS * (0.9 + 0.1 * random.float());
-    this.sent++;
     if (ring.others.length === 0) return;
     this.#turn = (this.#turn + STRIDE) % ring.others.length;
     const receivers = new Set(ring.watchers());
