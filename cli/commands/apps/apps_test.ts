@@ -113,6 +113,7 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
           { field: "env A", before: "***", after: "***" },
           { field: "ports", before: "", after: "81=80" },
           { field: "own_ports", before: "", after: "81" },
+          { field: "is_listed", before: "false", after: "true" },
         ],
       },
     ],
@@ -141,7 +142,8 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
   assert.deepEqual(scaled, {
     code: 0,
     out: "= db   keep\n~ web  update  replicas: 2 → 3\n               env A changed\n" +
-      "               ports: 81=80\nhttp://shop.localhost:8080\n",
+      "               ports: 81=80\n               visible through Docker's socket: false → true\n" +
+      "http://shop.localhost:8080\n",
     err: "web.3: started\nweb.3: healthy\n",
   });
   assert.deepEqual(calls, [["shop", { web: 3 }]]);

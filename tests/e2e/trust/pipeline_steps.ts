@@ -66,7 +66,7 @@ export const steps: Steps = async (test, trust) => {
     assert.match(
       await n1.ok("up", "-f", `${again}/compose.yaml`, "--no-build", "--no-in-place", "--yes"),
       // The only change is that Docker's socket may list the service once an administrator has deployed it.
-      /^~ web +configure +is_listed: false → true\n$/,
+      /^~ web +configure +visible through Docker's socket: false → true\n$/,
     );
   });
 

@@ -198,7 +198,9 @@ const UPDATE = ["~", "33"] as const;
 const NAMES: Readonly<Record<string, string>> = {
   image_ref: "image",
   image_digest: "image version",
+  is_listed: "visible through Docker's socket",
   own_ports: "reserved ports",
+  private_labels: "encrypted labels",
   publish: "published ports",
 };
 /** Matches an image digest, and captures its first 12 digits, the short form that Docker shows. */
