@@ -21,6 +21,8 @@ const CONTAINER_CHAIN = /^(egress|ingress)_/;
 export interface HostWatchOptions {
   /** Name of the agent's nft table. */
   table: string;
+  /** Reports whether one of the agent's other nft tables should not exist, so that its removal needs no check. */
+  isUnused: (table: Pick<RuleEvent, "family" | "table">) => boolean;
   /** Restores missing firewall rules and IP forwarding; returns whether any rule was missing. */
   ensure: () => Promise<boolean>;
   /**
@@ -104,8 +106,10 @@ export class HostWatch implements AsyncDisposable {
   }
 
   async #pollRules(): Promise<void> {
-    const { ensure, hasIpv6, log, table } = this.#options;
-    if (this.#ruleEvents?.changed((event) => matters(event, table))) this.#rules.changed(performance.now());
+    const { ensure, hasIpv6, isUnused, log, table } = this.#options;
+    if (this.#ruleEvents?.changed((event) => matters(event, table) && !isUnused(event))) {
+      this.#rules.changed(performance.now());
+    }
     if (
       this.#forwardingEvents?.changed(({ kind }) => kind === "forwarding" || kind === "ipv6" && !hasIpv6())
     ) {

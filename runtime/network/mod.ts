@@ -300,13 +300,14 @@ export class ContainerNetworks implements Network {
     stack.use(
       new HostWatch({
         table: tableName(this.#subnet),
+        isUnused: (name) => this.#tables.values().some((table) => table.isUnused(name)),
         ensure: () => this.ensureHost(),
         restoreLinks: () => this.#restoreLinks(),
         hasIpv6: () => this.#links.hasIpv6,
         poll: () => this.#ports.followListeners(),
         harmsLinks: (event) =>
           this.#links.isHarmedBy(event) ||
-          event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX),
+          event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX) && this.#ports.needsLoop,
         log: this.#log,
       }),
     );

@@ -160,6 +160,11 @@ export class PortForwarding {
     this.#listeners = new Ipv6Listeners(options.ipv6.findListeners);
   }
 
+  /** Whether the veth pair for the first packets of connections should exist. True until the first {@linkcode set}. */
+  get needsLoop(): boolean {
+    return this.#rules === undefined || needsLoop(this.#rules);
+  }
+
   /**
    * Replaces the forwarding rules. Open TCP connections stay with their container. UDP clients are moved away
    * from a container that is no longer a target. Until the first call, the previous agent's rules apply.
@@ -168,7 +173,7 @@ export class PortForwarding {
   set(rules: PortRules): Promise<void> {
     return this.#lock.runExclusive(async () => {
       const before = this.#rules;
-      const mayHaveLoop = before === undefined || needsLoop(before);
+      const mayHaveLoop = this.needsLoop;
       this.#rules = rules;
       await this.options.gates.setWaits("ports", rules.waits ?? [], () => this.#write(rules));
       if (mayHaveLoop && !needsLoop(rules)) {

@@ -4,6 +4,7 @@ import {
   canChange,
   type Chain,
   contentOf,
+  creation,
   difference,
   isListed,
   replacement,
@@ -101,6 +102,12 @@ export class ManagedTable implements Table {
     return this.#lock.runExclusive(() => this.#write());
   }
 
+  /** Reports whether this is the nft table with the given family and name, and was last set to have no rules. */
+  isUnused({ family, table }: { family: string; table: string }): boolean {
+    return family === this.#nft.family && table === this.#nft.options.table &&
+      this.#wanted?.chains.size === 0;
+  }
+
   /**
    * Rewrites the nft table if it differs from the content that was last set. Returns whether the table had
    * been changed in the kernel. Throws `failed`.
@@ -120,12 +127,16 @@ export class ManagedTable implements Table {
     const before = this.#written;
     if (after === before) return;
     const table = `${this.#nft.family} ${this.#nft.options.table}`;
-    const replace = () => this.#run(replacement(table, { content: after, declarations: this.#sets }));
+    const definition = { content: after, declarations: this.#sets };
+    const replace = () => this.#run(replacement(table, definition));
     this.#written = undefined;
     // Try to apply only the differences. That fails if another program has changed the nft table, in which
     // case the whole table is replaced.
     if (before && canChange(before, after)) {
       await this.#run(difference(table, { before, after })).catch(replace);
+    } else if (before?.chains.size === 0) {
+      // A replacement would remove the table first, and `HostWatch` checks the whole firewall after a removal.
+      await this.#run(creation(table, definition)).catch(replace);
     } else await replace();
     this.#written = after;
   }

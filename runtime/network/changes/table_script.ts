@@ -45,6 +45,12 @@ export interface TableContent {
   sets: ReadonlyMap<string, { type: string; elements: ReadonlySet<string> }>;
 }
 
+/** The content of an nft table, and the declarations of additional sets. */
+export interface TableDefinition {
+  content: TableContent;
+  declarations: readonly string[];
+}
+
 /** Returns the content of a table with these chains. */
 export function contentOf(chains: readonly Chain[]): TableContent {
   const sets = chains.flatMap(({ sets = [] }) => sets);
@@ -59,15 +65,20 @@ export function contentOf(chains: readonly Chain[]): TableContent {
 
 /**
  * Returns the nft commands that replace a table regardless of its current content, or remove the table if
- * there are no chains. `table` is `FAMILY NAME`. `declarations` declare additional sets.
+ * there are no chains. `table` is `FAMILY NAME`.
  */
-export function replacement(
-  table: string,
-  { content, declarations }: { content: TableContent; declarations: readonly string[] },
-): string[] {
+export function replacement(table: string, definition: TableDefinition): string[] {
   const removal = [`table ${table}`, `delete table ${table}`];
-  if (content.chains.size === 0) return removal;
-  return [...removal, `table ${table} {`, ...declarations, "}", ...difference(table, { after: content })];
+  return definition.content.chains.size === 0 ? removal : [...removal, ...filling(table, definition)];
+}
+
+/** Returns the nft commands that create a table. They fail if the table exists. */
+export function creation(table: string, definition: TableDefinition): string[] {
+  return [`create table ${table}`, ...filling(table, definition)];
+}
+
+function filling(table: string, { content, declarations }: TableDefinition): string[] {
+  return [`table ${table} {`, ...declarations, "}", ...difference(table, { after: content })];
 }
 
 /**

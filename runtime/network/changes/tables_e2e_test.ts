@@ -39,6 +39,22 @@ Deno.test("a table that has only received differences is as it was set", async (
   assert.equal(scripts.filter((script) => script.includes("delete table")).length, 1);
 });
 
+Deno.test("an unused table is created without a removal, unless another program made it", async () => {
+  await using host = await TestHost.create();
+  const { table, scripts } = tableOn(host);
+  const name = { family: "inet", table: "test" };
+  const chains = [{ name: "a", rules: ["accept"] }];
+  await table.set([]);
+  assert.deepEqual([table.isUnused(name), table.isUnused({ ...name, family: "ip" })], [true, false]);
+  await table.set(chains);
+  assert.doesNotMatch(scripts.at(-1)!, /delete table/);
+  assert.deepEqual([table.isUnused(name), await table.restore()], [false, false]);
+  await table.set([]);
+  await host.run("nft", "add table inet test; add chain inet test a; add rule inet test a drop");
+  await table.set(chains);
+  assert.equal(await table.restore(), false);
+});
+
 Deno.test("a workload changes the same elements among 5 and 500 applications", async () => {
   const ranges = { subnet: parseSubnet("10.48.0.0/20"), virtualNetwork: "10.127.0.0/16" };
   const nth = (first: string, index: number) => ipv4Text(ipv4Number(first) + index);
