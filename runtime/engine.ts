@@ -27,6 +27,17 @@ export interface MetricsOptions {
   runtime?: string;
 }
 
+/** Options of {@linkcode ContainerEngine.remove}. */
+export interface RemoveOptions {
+  graceMs?: number;
+  /**
+   * Called once the container's process has exited, before the rest of the removal. It may be called more than once, and is
+   * not called if the container has no process.
+   */
+  onExit?: () => void;
+  signal?: AbortSignal;
+}
+
 /**
  * Manages the containers of a node with containerd and CNI. Containers survive a restart of the agent, because their state is
  * stored in containerd's records and labels. All errors are `RuntimeError`s. Implemented by `container/mod.ts`.
@@ -84,7 +95,7 @@ export interface ContainerEngine extends AsyncDisposable {
    * Idempotent, also for partially created containers. With the label {@linkcode KEEP_DISK_LABEL}, the writable layer is kept
    * for {@linkcode KEPT_DISK_MS}.
    */
-  remove(id: string, options?: { graceMs?: number; signal?: AbortSignal }): Promise<void>;
+  remove(id: string, options?: RemoveOptions): Promise<void>;
   /**
    * Freezes all processes of a container until {@linkcode resume} is called, or until the agent exits or
    * hangs. Throws `precondition` if the container is not running.

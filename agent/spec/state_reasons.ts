@@ -13,6 +13,8 @@ export const STATE_REASONS = {
   "node-shutting-down": "its node is shutting down",
   /** A request has arrived for a sleeping workload, and its node could not start it. */
   "cannot-wake": "it cannot wake",
+  /** The process of a stopping replica has exited, and only its container is left to remove. Version 0.4.0 never reports this. */
+  "removing-container": "its container is being removed",
 } as const;
 
 export type ReasonCode = keyof typeof STATE_REASONS;

@@ -25,6 +25,28 @@ async function pass(clock: FakeClock): Promise<void> {
   }
 }
 
+Deno.test("a replica with dependencies reports its exit before its container is removed", async () => {
+  const { engine, clock } = machine();
+  await using manager = (await startManager({ engine, clock, dependenciesOf })).manager;
+  const workloads = [await manager.spawn(replica("web")), await manager.spawn(replica("db"))];
+  const [exit, removal] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const remove = engine.remove.bind(engine);
+  engine.remove = async (id, options) => {
+    await exit.promise;
+    await remove(id, options);
+    await removal.promise;
+  };
+  const stops = Promise.all(workloads.map(({ id }) => manager.stop(id)));
+  await pass(clock);
+  const beforeExit = workloads.map(({ reasonCode }) => reasonCode);
+  exit.resolve();
+  await pass(clock);
+  const afterExit = workloads.map(({ reasonCode }) => reasonCode);
+  removal.resolve();
+  await drain(clock, stops);
+  assert.deepEqual([beforeExit, afterExit], [[undefined, undefined], ["removing-container", undefined]]);
+});
+
 Deno.test("a shutdown stops a service only after those that depend on it", async () => {
   const { engine, clock } = machine();
   await using manager = (await startManager({ engine, clock, dependenciesOf })).manager;

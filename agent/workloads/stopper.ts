@@ -1,6 +1,7 @@
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "../spec/restart_policy.ts";
+import { STATE_REASONS } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
 import { stoppingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
@@ -66,7 +67,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
         context.drain(workload, { address, withinMs: options.graceMs }),
       ]);
       if (workload.record.givenTo !== undefined) await discardVolumes(context, workload);
-      await engine.remove(id, { graceMs, signal: context.closing.signal });
+      const onExit = () => releaseDependencies(context, workload);
+      await engine.remove(id, { graceMs, onExit, signal: context.closing.signal });
       if (workload.record.takenFrom !== undefined) await withdrawVolumes(context, workload);
       await removeVolumesOfRun(context, workload);
     });
@@ -80,6 +82,16 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   log.info("workload stopped", { id });
   const { notice } = workload.record;
   context.emit("stopped", workload, `stopped and removed${notice === undefined ? "" : `; ${notice}`}`);
+}
+
+/**
+ * Publishes that a replica's process has exited, so that the removal of its application can stop the replica's
+ * dependencies. Other workloads skip this, because every change of state is sent to all nodes.
+ */
+function releaseDependencies({ options }: WorkloadContext, workload: Workload): void {
+  const { replica } = workload.spec;
+  if (replica === undefined || !options.dependenciesOf(replica)?.length) return;
+  workload.enter("stopping", STATE_REASONS["removing-container"], "removing-container");
 }
 
 async function markStopping(

@@ -26,6 +26,7 @@ import type {
   LogPart,
   MetricsOptions,
   ProcessSession,
+  RemoveOptions,
   RestartOptions,
 } from "../engine.ts";
 import { LOG_OWNER_LABEL } from "../io/log_owner.ts";
@@ -204,13 +205,13 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change("retire", id, {
       signal: options.signal,
       work: async (signal) => {
-        const { record } = await this.#find("retire", id);
-        await retireContainer(this.#context, id, { record, signal });
+        const found = await this.#find("retire", id);
+        await retireContainer(this.#context, id, { ...found, signal });
       },
     });
   }
 
-  remove(id: string, options: { graceMs?: number; signal?: AbortSignal } = {}): Promise<void> {
+  remove(id: string, options: RemoveOptions = {}): Promise<void> {
     return this.#change("remove", id, {
       signal: options.signal,
       work: (signal) => removeContainer(this.#context, id, { ...options, signal }),

@@ -2,7 +2,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
-import { KEEP_DISK_LABEL } from "../engine.ts";
+import { KEEP_DISK_LABEL, type RemoveOptions } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
@@ -30,7 +30,7 @@ export const DEFAULT_GRACE_MS = 5_000;
 export async function removeContainer(
   context: EngineContext,
   id: string,
-  options: { graceMs?: number; signal?: AbortSignal } = {},
+  options: RemoveOptions = {},
 ): Promise<void> {
   const { client, network, specs, io, metrics, absenceMs } = context;
   const { signal } = options;
@@ -60,6 +60,7 @@ export async function removeContainer(
           stopSignal: decodeRecord(container)?.stopSignal ?? DEFAULT_STOP_SIGNAL,
           graceMs: options.graceMs ?? DEFAULT_GRACE_MS,
           async beforeDelete({ pid }) {
+            options.onExit?.();
             detach().catch(() => {}); // avoids an unhandled rejection; the promise is awaited below
             await metrics.keepLast(id, pid);
           },
@@ -113,9 +114,9 @@ export async function removeContainer(
 export async function retireContainer(
   context: EngineContext,
   id: string,
-  options: { record: EngineRecord; signal: AbortSignal },
+  options: { container: Container; record: EngineRecord; signal: AbortSignal },
 ): Promise<void> {
-  const { record, signal } = options;
+  const { container, record, signal } = options;
   const task = await findTask(context, id, signal);
   if (task !== undefined && isAlive(task)) {
     throw new RuntimeError("precondition", `Cannot retire container "${id}": it is running`);
@@ -124,13 +125,14 @@ export async function retireContainer(
     endTask(context, id, {
       stopSignal: record.stopSignal,
       graceMs: 0,
+      process: task,
       beforeDelete: ({ pid }) => context.metrics.keepLast(id, pid),
       signal,
     }),
     context.network.detach(id),
   ]);
   await context.ownDisks.release(id);
-  await updateLabels(context, id, { labels: recordLabels({ address: "" }), signal });
+  await updateLabels(context, id, { labels: recordLabels({ address: "" }), container, signal });
 }
 
 /**

@@ -14,6 +14,7 @@ import {
   type LogPart,
   type OomCause,
   type ProcessSession,
+  type RemoveOptions,
   type RestartOptions,
 } from "../engine.ts";
 import type { FileAccess, FilePart, FileUpload } from "../files/file_access.ts";
@@ -266,10 +267,13 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     });
   }
 
-  remove(id: string, options: { graceMs?: number; signal?: AbortSignal } = {}): Promise<void> {
+  remove(id: string, options: RemoveOptions = {}): Promise<void> {
     return this.#lock.run(id, async () => {
       await this.#begin("remove", id, options.signal);
-      if (this.#entries.get(id)?.info.status === "running") this.exit(id, EXIT_TERMINATED);
+      if (this.#entries.get(id)?.info.status === "running") {
+        this.exit(id, EXIT_TERMINATED);
+        options.onExit?.();
+      }
       this.#keepLast(id);
       const entry = this.#entries.get(id);
       if (entry !== undefined) this.#removed.push({ ...entry, removedAtMs: this.#nowMs() });

@@ -12,6 +12,7 @@ import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
+import { hasReason } from "../../../spec/state_reasons.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -461,14 +462,16 @@ export function removalSteps(situation: RemovalSituation): AppStep[] {
   return memory.isBackingOff("forget", nowMs) ? [] : [{ kind: "forget", removesVolumes }];
 }
 
-/** Reports whether live replicas of another service depend on this replica. */
+/** Reports whether live replicas of another service depend on this replica. A replica whose process has exited for good does not. */
 function isNeeded({ instances, target }: RemovalSituation, { workload }: ListedInstance): boolean {
   const name = serviceOf(workload);
   const dependents = new Set(
     target?.services.filter(({ service }) => service!.dependsOn.some((each) => each.service === name))
       .map(({ service }) => service!.name),
   );
-  return instances.values().some((other) => other.isLive && dependents.has(serviceOf(other.workload) ?? ""));
+  return instances.values().some(({ isLive, workload: other }) =>
+    isLive && dependents.has(serviceOf(other) ?? "") && !hasReason(other, "removing-container")
+  );
 }
 
 function serviceOf({ sourceRequest }: ListedInstance["workload"]): string | undefined {

@@ -1997,8 +1997,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   exitReason: string;
 
   /**
-   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down" or "cannot-wake".
-   * Empty for other reasons, and on nodes that run 0.4.0.
+   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down", "cannot-wake" or
+   * "removing-container". Empty for other reasons, and on nodes that run 0.4.0.
    *
    * @generated from field: string reason_code = 440;
    */
