@@ -93,6 +93,7 @@ export class AppChanges {
           ? earlier.project
           : undefined,
         cause: `rollback to ${earlier.number}`,
+        isRollback: true,
         isNamed: (service) =>
           earlier.services.some((release) =>
             release.service!.name === service && changesTemplate(release, baseOf(current)!.services)

@@ -147,6 +147,7 @@ export function nextRevision(
     contentKey,
     project: project ? `content/${name}/${project.digest}` : earlierProject,
     followsNodes,
+    isRollback: next.isRollback,
     optionalServices: next.optionalServices,
     isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
     stoppedServices: next.sources?.stoppedServices.filter((each) =>

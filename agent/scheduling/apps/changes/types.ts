@@ -178,4 +178,6 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    * Such a revision does not replace replicas that have exited.
    */
   followsNodes?: boolean;
+  /** Whether the revision restores an earlier one. */
+  isRollback?: boolean;
 }

@@ -48,8 +48,22 @@ export const READY_MS = 300_000;
  * milliseconds. A failing check with the default settings has been reported by then.
  */
 export const OPTIONAL_HEALTH_MS = 150_000;
-/** Uptime after which a replica without a health check is ready if it replaces nothing and has not crashed, milliseconds. */
-export const FIRST_UPTIME_MS = 1_500;
+/**
+ * Uptime after which a replica without a health check is ready if it replaces nothing and has not crashed, in
+ * milliseconds. It catches a program that fails at its start. A later crash is left to the restart policy.
+ */
+export const FIRST_UPTIME_MS = 500;
+/**
+ * Replaces {@linkcode FIRST_UPTIME_MS} in a rollback, in a migration from Docker, and for a replica that fails
+ * its optional health check or whose start has not completed, in milliseconds. A migration needs longer,
+ * because only a failed rollout returns the project to Docker.
+ */
+export const CAUTIOUS_UPTIME_MS = 1_500;
+/**
+ * Uptime after which `restart` counts a replica as ready, in milliseconds. It applies to a replica without a
+ * health check, and to a healthy replica that must handle the requests of the next one.
+ */
+export const RESTART_UPTIME_MS = 1_500;
 /**
  * How long a new service with a volume may take before other services can use it, in milliseconds. Databases
  * accept no connections while they initialize their data.

@@ -4,6 +4,7 @@ import { isHealthy, isRunning, servesUnchecked } from "../../../cluster/state/co
 import { hasData } from "../../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import {
+  CAUTIOUS_UPTIME_MS,
   FIRST_UPTIME_MS,
   INITIAL_DATA_MS,
   MAX_LONE_RESTARTS,
@@ -47,8 +48,7 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
 
 /**
  * Returns whether a replica is ready: it has completed, or it is healthy. A replica with no health check, or
- * with a failed optional one, is ready after running for {@linkcode MIN_UPTIME_MS} or {@linkcode
- * FIRST_UPTIME_MS}.
+ * with a failed optional one, is ready after running for a minimum time.
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { instances, memory, nowMs, rollout } = situation;
@@ -58,16 +58,29 @@ export function isReady(situation: Situation, { id, release }: DesiredReplica): 
   if (instance === undefined || !instance.isLive || !isRunning(instance.workload) || isJob(situation, name)) {
     return false;
   }
-  const { health, restarts } = instance.workload;
+  const { health } = instance.workload;
   if (health === "healthy") return true;
   if (health !== "" && !mayFailChecks(situation, instance.workload)) return false;
   if (health === "starting") {
     return memory.isUpFor(instance, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
   }
   if (rollout.servingIds.includes(id)) return true;
-  const isFirst = restarts === 0 && replacesNothing(situation, name) &&
+  return memory.isUpFor(instance, minUptimeMs(situation, { name, workload: instance.workload }), nowMs);
+}
+
+/** Returns how long a new replica of the service `name` must run to be ready without a passed health check. */
+function minUptimeMs(
+  situation: Situation,
+  { name, workload }: { name: string; workload: WorkloadState },
+): number {
+  const isFirst = workload.restarts === 0 && replacesNothing(situation, name) &&
     !isAwaited(situation, { name, condition: "healthy" });
-  return memory.isUpFor(instance, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
+  if (!isFirst) return MIN_UPTIME_MS;
+  const { isWithheld: isMigration, isRollback } = situation.target;
+  // A node reports a replica's exit only after it has completed the start, which takes a while on a busy machine.
+  const isStarting = situation.memory.isBusy(`start ${workload.id}`);
+  const isCautious = isMigration || isRollback || isStarting || workload.health !== "";
+  return isCautious ? CAUTIOUS_UPTIME_MS : FIRST_UPTIME_MS;
 }
 
 /**

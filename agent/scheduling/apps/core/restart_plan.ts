@@ -7,7 +7,7 @@ import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1
 import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
-import { FIRST_UPTIME_MS, MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS } from "./limits.ts";
+import { MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS, RESTART_UPTIME_MS } from "./limits.ts";
 import { endOf } from "./readiness.ts";
 import { inOrder, inStages } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas } from "./situation.ts";
@@ -141,7 +141,7 @@ export class RestartWatch {
     // replica must handle the requests while the next one restarts, and `aloneMs` applies otherwise.
     // `takeoverMs` includes a short wait even after a passed health check, so that other nodes can route to
     // the replica again.
-    const [aloneMs, takeoverMs] = isChecked ? [0, FIRST_UPTIME_MS] : [FIRST_UPTIME_MS, MIN_UPTIME_MS];
+    const [aloneMs, takeoverMs] = isChecked ? [0, RESTART_UPTIME_MS] : [RESTART_UPTIME_MS, MIN_UPTIME_MS];
     return nowMs - this.#serving.sinceMs >= (this.#options.takesOver ? takeoverMs : aloneMs) ? {} : undefined;
   }
 }

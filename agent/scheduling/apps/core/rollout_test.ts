@@ -194,6 +194,17 @@ Deno.test("without a health check, only a replica that replaces nothing is ready
   assert.deepEqual(phases, ["failed", "done", "rolling"]);
 });
 
+Deno.test("a migration and a rollback watch a first replica for longer than a deploy", () => {
+  const watchMs = (revision: { isWithheld?: boolean; isRollback?: boolean }) => {
+    const bench = new AppBench();
+    Object.assign(bench.revisions.get(bench.deploy({ web: { image: "web:plain" } }))!, revision);
+    while (bench.phase !== "done") bench.advance(100);
+    const [{ workload }] = bench.instances.values();
+    return Number(bench.latest!.value.changedAtMs - workload.startedAtMs);
+  };
+  assert.deepEqual([{}, { isWithheld: true }, { isRollback: true }].map(watchMs), [500, 1_500, 1_500]);
+});
+
 Deno.test("a new database outlives the failure of another service, for the next rollout", () => {
   const bench = new AppBench();
   const db = { image: "db:slow", volume: "shop_db" };
@@ -674,6 +685,29 @@ Deno.test("a removal stops services before those that they depend on", () => {
   bench.changed();
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.log, bench.app], [["stop web.1 v1", "stop db.1 v1"], undefined]);
+});
+
+Deno.test("a removal stops a dependency once the processes of its dependents have exited", () => {
+  const bench = deployed({
+    web: { image: "web:v1", dependsOn: [{ service: "db", condition: "started" }] },
+    db: { image: "db:v1" },
+  });
+  const web = bench.instances.values().find(({ workload }) =>
+    workload.sourceRequest!.replica!.service === "web"
+  )!;
+  bench.app = create(AppRecordSchema, { ...bench.app!, isRemoving: true });
+  const stepsAfter = (state: { reasonCode: string }) => {
+    bench.instances.set(web.workload.id, {
+      ...web,
+      workload: { ...web.workload, status: "stopping", ...state },
+    });
+    bench.changed();
+    bench.advance(SETTLED_MS);
+    return bench.log;
+  };
+  assert.deepEqual(stepsAfter({ reasonCode: "" }), []);
+  assert.deepEqual(stepsAfter({ reasonCode: "removing-container" }), ["stop db.1 v1"]);
+  assert(bench.app?.isRemoving, "the application stays until its containers are removed");
 });
 
 Deno.test("a removal stops replicas that are just starting before it removes volumes", () => {
