@@ -51,7 +51,7 @@ export function checkGrants(
  */
 export async function changeGrants(
   { added, removed }: Pick<ChangeGrantsRequest, "added" | "removed">,
-  { store, locks, nodeId, ...options }: Omit<GrantsContext, "core"> & ChangeOptions,
+  { store, core, locks, nodeId, ...options }: GrantsContext & ChangeOptions,
 ): Promise<string[]> {
   const action = "change the grants";
   requireRoot(options.client, action);
@@ -59,6 +59,7 @@ export async function changeGrants(
   if (entries.some(({ application, what }) => application === undefined || !isClusterGrant(what))) {
     throw refusal(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
   }
+  if (added.length > 0) requireUpgraded(core, { action, feature: `"${splitEntry(added[0]).what}"` });
   for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
     const lock = await locks.take(name, { action, ...options });
     try {

@@ -24,7 +24,8 @@ function newContext() {
     putDirectories: (name: string, value: AppFolders) => Promise.resolve(void stored.set(name, value)),
   };
   const lock = { release: () => Promise.resolve() } as Lock;
-  return { nodeId: "n1", store, locks: { take: () => Promise.resolve(lock) } };
+  const core = { nodes: () => [], isMember: () => true };
+  return { nodeId: "n1", store, core, locks: { take: () => Promise.resolve(lock) } };
 }
 
 Deno.test("no token can give a grant, and only an administrator controls a service with the socket", async () => {
@@ -45,6 +46,23 @@ Deno.test("the cluster stores only a limited number of grants, and none for a si
   for (const entry of ["app:media:privileged", "docker-socket"]) {
     await assert.rejects(add([entry]), /each must be/);
   }
+});
+
+Deno.test("no grant is stored while a member runs 0.4.0, but one can be withdrawn", async () => {
+  const header = create(NodeStateResponseSchema);
+  const old = fake<NodeSummary>({
+    id: "n2",
+    name: "n2",
+    life: "live",
+    header,
+    kind: "hypercore",
+    isSelf: false,
+  });
+  const context = { ...newContext(), core: { nodes: () => [old], isMember: () => true } };
+  const entries = ["app:edge:docker-socket"];
+  await assert.rejects(changeGrants({ added: entries, removed: [] }, context), /first upgrade n2$/);
+  assert.equal(context.store.allDirectories().size, 0);
+  assert.deepEqual(await changeGrants({ added: [], removed: entries }, context), []);
 });
 
 Deno.test("the socket is rejected until all members are upgraded, even those that are down", () => {

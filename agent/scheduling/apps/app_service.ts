@@ -75,7 +75,7 @@ export interface AppServiceOptions {
   replicaStops: ReplicaStops;
   restarts: Restarts;
   sources: SourceChangesOptions;
-  grants: Omit<GrantsContext, "core">;
+  grants: GrantsContext;
   jobs: ServiceJobs;
   originCopies: OriginCopies;
   copies: FirstCopiesOptions;

@@ -348,7 +348,7 @@ export function openApps(options: AppsOptions): Apps {
       volumeRecords,
     }),
     sources: { nodeId, store, locks: appLocks, garbage, core, manager },
-    grants: { nodeId, store, locks: appLocks },
+    grants: { nodeId, store, core, locks: appLocks },
     originCopies: new OriginCopies({
       nodeId,
       store,

@@ -12,9 +12,9 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
-import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { changeClusterGrants, type GrantChange } from "../apps/consent/cluster_grants.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
 
 type AllowOptions = ClientOptions & { isAllowed: boolean };
@@ -40,6 +40,13 @@ export async function changeAllowlist(
       `Cannot disallow "${unknown}": it is not in the list that "hypercore node allow" prints`,
     );
   }
+  // The cluster can reject a new grant, so ask the cluster before this node's allowlist changes.
+  await using undo = new AsyncDisposableStack();
+  const added = isAllowed ? ofCluster.filter((entry) => !grants.includes(entry)) : [];
+  if (added.length > 0) {
+    grants = await changeGrants({ added }, options, io);
+    undo.defer(async () => void await changeGrants({ removed: added }, options, io));
+  }
   const change = () => (isAllowed ? allow : disallow)(dataDir, ofNode);
   const { stored, flags, notes } = await checkDataFormat(dataDir).then(change).catch(
     (error) => {
@@ -49,8 +56,9 @@ export async function changeAllowlist(
       throw new CommandError(message, undefined, { cause: error });
     },
   );
-  if (ofCluster.length > 0) {
-    grants = await changeGrants(isAllowed ? { added: ofCluster } : { removed: ofCluster }, options, io);
+  undo.move();
+  if (!isAllowed && ofCluster.length > 0) {
+    grants = await changeGrants({ removed: ofCluster }, options, io);
   } else if (texts.length === 0) {
     grants = await changeGrants({}, options, io).catch(() => {
       notes.push(
@@ -74,7 +82,7 @@ export async function changeAllowlist(
 
 /** Calls `AppService.ChangeGrants` on this machine's agent, and returns all grants. Throws `CommandError`. */
 async function changeGrants(
-  change: { added?: string[]; removed?: string[] },
+  change: GrantChange,
   options: AllowOptions,
   io: Io,
 ): Promise<string[]> {
@@ -82,8 +90,7 @@ async function changeGrants(
   if (!isRootOnNode({ options, io })) {
     throw new CommandError(`${action}: run the command as root on a node whose agent is running`);
   }
-  const api = connectApi(options, io);
-  return (await api.client(AppService).changeGrants(change).catch(api.failure(action))).grants;
+  return await changeClusterGrants(change, { api: connectApi(options, io), action });
 }
 
 function authorOf(entry: string): string {

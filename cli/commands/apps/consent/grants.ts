@@ -3,15 +3,14 @@
  * agent/spec/grants.ts. The user's answer comes from `grantConsent`, before {@linkcode giveGrants} is called.
  */
 
-import { Code, ConnectError } from "@connectrpc/connect";
 import { allowCommand, entryFor, isClusterGrant } from "../../../../agent/node/root_access.ts";
 import { namedNode, unpinnedPaths } from "../../../../agent/spec/directories.ts";
 import { clusterGrants } from "../../../../agent/spec/grants.ts";
 import { nodeGrants } from "../../../../agent/spec/host/host_privileges.ts";
-import { AppService, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
-import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
+import { changeClusterGrants } from "./cluster_grants.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { rootAccess } from "../deployment/root.ts";
@@ -101,14 +100,9 @@ export async function giveGrants(grants: readonly Grant[], mounting: Mounting): 
   await using undo = new AsyncDisposableStack();
   if (ofNode.length > 0) undo.defer(await rootAccess(mounting)!.allow(ofNode).catch(api.failure(action)));
   if (ofCluster.length > 0) {
-    const apps = api.client(AppService);
-    await apps.changeGrants({ added: ofCluster }).catch((error) => {
-      if (ConnectError.from(error).code !== Code.Unimplemented) return api.failure(action)(error);
-      const reason = "Docker's socket and network shares need a newer release of Hypercore on every node";
-      throw new CommandError(`${action}: ${reason}; first upgrade the nodes`);
-    });
+    await changeClusterGrants({ added: ofCluster }, { api, action });
     undo.defer(async () => {
-      await apps.changeGrants({ removed: ofCluster }).catch(() => {
+      await changeClusterGrants({ removed: ofCluster }, { api, action }).catch(() => {
         const warning = `warning: these grants remain: ${
           ofCluster.join(" ")
         }; "hypercore node disallow" withdraws them`;
