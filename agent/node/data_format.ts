@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
-import { type FormatRange, formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
+import { type FormatRange, formatRefusal, INITIAL_DATA_FORMAT } from "../../runtime/lib/formats.ts";
 
 /**
  * File in the data directory that holds the format version of the node's stored data, as a decimal number.
@@ -26,11 +26,11 @@ export async function checkDataFormat(dataDir: string, readable?: FormatRange): 
 }
 
 /**
- * Writes this build's format version to a data directory. Call it with the directory locked, before storing
- * anything. Throws like {@linkcode checkDataFormat}.
+ * Raises the format version of a data directory to at least `version`. Call it with the directory locked,
+ * before storing anything. Throws like {@linkcode checkDataFormat}.
  */
-export async function markDataFormat(dataDir: string): Promise<void> {
-  if (await readDataFormat(dataDir) === `${FORMATS.data}`) return;
+export async function markDataFormat(dataDir: string, version: number = INITIAL_DATA_FORMAT): Promise<void> {
   await checkDataFormat(dataDir);
-  await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${FORMATS.data}\n`);
+  if (Number(await readDataFormat(dataDir) ?? 0) >= version) return;
+  await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${version}\n`);
 }

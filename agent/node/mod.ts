@@ -40,6 +40,7 @@ import { FeatureStack, type NodeContext } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
+import { guardAgainstDowngrade } from "./downgrade_guard.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
@@ -199,6 +200,9 @@ export async function startNode(
     discovery,
     entry: network.entry,
   });
+  stack.use(
+    guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, store: desired.apps, log }),
+  );
   const operations = openOperations(node, {
     ...machine,
     cluster,

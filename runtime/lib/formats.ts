@@ -2,9 +2,9 @@
 export const FORMATS = {
   /**
    * Format version of everything that a node stores: its data and state directories, and the labels of its
-   * containers.
+   * containers. A node stays at {@linkcode INITIAL_DATA_FORMAT} until its cluster needs this version.
    */
-  data: 3,
+  data: 4,
   /** Format of the snapshots in an offsite backup repository. */
   offsite: 2,
   /** Format of the file in which the CLI stores a user's contexts. */
@@ -12,6 +12,12 @@ export const FORMATS = {
   /** Version of the protocol between agents. At most 255, because the handshake encodes it in one byte. */
   protocol: 4,
 } as const;
+
+/**
+ * The data format that an agent writes at its start. Release 0.4.0 reads it, so a node can go back to that release until
+ * agent/node/downgrade_guard.ts raises the version.
+ */
+export const INITIAL_DATA_FORMAT = 3;
 
 /** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;

@@ -19,6 +19,7 @@ import { recordAuthor } from "../../agent/trust/beacon/signatures.ts";
 import { contextsPath } from "../../cli/options/contexts.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import { MirroredShop, VOLUME } from "../cluster/mirrored_shop.ts";
 import { clientOf, type TestNode, untilRecordsAgree } from "../cluster/nodes.ts";
 import { journalLine } from "./journal_text.ts";
@@ -45,7 +46,7 @@ await cli(`offsite set ${target} --keep 12`);
 await cli("offsite backup");
 await untilRecordsAgree(shop.nodes);
 
-await markDataFormat(n1.dataDir);
+await markDataFormat(n1.dataDir, FORMATS.data);
 for (const name of [FORMAT_FILE, SECRETS_FILE]) {
   await write(name, await Deno.readTextFile(`${n1.dataDir}/${name}`));
 }

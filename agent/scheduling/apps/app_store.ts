@@ -54,11 +54,11 @@ import { mountedImages } from "../../spec/mounted_images.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 
 const APP = "app/";
-const REVISION = "app-revision/";
+export const REVISION = "app-revision/";
 const ROLLOUT = "app-rollout/";
 const HOSTNAMES = "app-hostnames/";
 const CONTENT = "content/";
-const DIRECTORIES = "app-folders/";
+export const DIRECTORIES = "app-folders/";
 
 /** Maximum number of decoded revisions in the cache. A revision can be large. */
 const MAX_CACHED = 64;
