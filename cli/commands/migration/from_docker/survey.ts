@@ -94,7 +94,9 @@ export async function requireAllData(
     api.failure("Cannot query the node"),
   );
   const problem = directoryProblem(project, deployment) ?? leftMountProblem(move) ??
-    (usernsObstacle === "" ? await ownerProblem(move) : undefined);
+    (usernsObstacle === ""
+      ? await withElapsedTime(ownerProblem(move), { label: "checking the owners of the files", io })
+      : undefined);
   if (problem !== undefined) throw new CommandError(problem);
 }
 
