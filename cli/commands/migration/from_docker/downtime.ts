@@ -13,6 +13,12 @@ const SWITCH_SECONDS = 5;
 /** Assumed speed of copying many small files, in bytes per second. */
 const COPY_BYTES_PER_SECOND = 20 << 20;
 
+/**
+ * Amount of data that is copied before the stop, from which the plan warns that changed files prolong the downtime, in
+ * bytes. With less, they add little.
+ */
+const LARGE_BYTES = 256 << 20;
+
 /** One of the projects that migrate together. */
 export interface MigratingProject extends Pick<MigrationPlan, "application" | "project"> {
   copies: readonly Pick<MigrationPlan["copies"][number], "service" | "sizeBytes">[];
@@ -34,7 +40,9 @@ export function forecastDowntime(
 ): { paragraphs: Paragraph[]; json: { downtimeSeconds?: number } } {
   const isRunning = projects.some(({ project }) => project.containers.some(({ State }) => State.Running));
   if (!isRunning) return { paragraphs: [], json: {} };
-  const bytes = projects.flatMap(copiedAfterStop).reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+  const bytes = totalBytes(projects.flatMap(copiedAfterStop));
+  const earlyBytes = totalBytes(projects.flatMap(({ copies, directories }) => [...copies, ...directories])) -
+    bytes;
   const copySeconds = Math.round(bytes / COPY_BYTES_PER_SECOND);
   const seconds = SWITCH_SECONDS + copySeconds;
   const duration = seconds < 120 ? `${seconds} seconds` : `${Math.round(seconds / 60)} minutes`;
@@ -48,10 +56,20 @@ export function forecastDowntime(
       "  Data is copied before the stop only if root runs this command on the node that gets the data.",
     );
   }
+  if (earlyBytes >= LARGE_BYTES) {
+    lines.push(
+      "  Each file that changes during the migration is read again in full after the stop.",
+      "  For a database that is being written, expect up to a minute more for each GiB of such files.",
+    );
+  }
   return {
     paragraphs: [{ text: formatLines(lines), needsConsent: false }],
     json: { downtimeSeconds: seconds },
   };
+}
+
+function totalBytes(all: readonly { sizeBytes: number }[]): number {
+  return all.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
 }
 
 function copiedAfterStop(
