@@ -77,7 +77,7 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
   if (
     input.files.length > 0 || input.projectDirectory || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)
   ) {
-    return (await import("../compose/mod.ts")).readOutline(input);
+    return (await import("../compose/outline.ts")).readOutline(input);
   }
 }
 
@@ -187,7 +187,7 @@ async function requireOwn(
   { io, isReadOnly }: Lookup,
 ): Promise<void> {
   if (isReadOnly || folder === undefined) return;
-  const { isOwnApplication } = await import("./apps/consent/review.ts");
+  const { isOwnApplication } = await import("./apps/consent/state.ts");
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
     `the Compose files in this directory define the application "${name}", which you have not deployed from here; ` +

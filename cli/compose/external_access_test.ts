@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BUILD_FLAGS } from "./build.ts";
 import { EXTENSION_KEYS } from "./service/extension.ts";
-import { ROOT_KEYS } from "./mod.ts";
+import { ROOT_KEYS } from "./outline.ts";
 import { DEPLOY_KEYS, OTHER_KEYS } from "./service/keys.ts";
 import { SERVICE_KEYS } from "./service/mod.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";

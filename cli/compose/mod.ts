@@ -10,7 +10,6 @@ import { MAX_SERVICES } from "../../agent/scheduling/apps/core/limits.ts";
 import { builtImage } from "../../agent/storage/images/built_images.ts";
 import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { serviceNameOf } from "../parse/values.ts";
 import { withBaseTags } from "./base_images.ts";
@@ -20,13 +19,6 @@ import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { storedProject } from "./stored_project.ts";
 import { refuseNamedAddresses } from "./fixed_addresses.ts";
-import { ModelReader } from "./model/mod.ts";
-import {
-  findProjectFiles,
-  nameOfDirectory,
-  normalizedName,
-  parseApplicationName,
-} from "./model/project_files.ts";
 import { closeLabeledUrls } from "./routes/proxy_labels.ts";
 import { completeRoutes } from "./routes/service_routes.ts";
 import { readService } from "./service/mod.ts";
@@ -35,22 +27,10 @@ import { pinReaders } from "./service/pinned_directories.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceAccesses } from "./service_access.ts";
-import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
-import { Notes } from "./notes.ts";
-import { entriesOf, entryOf, invalid, type Mapping, parsedBy, plain, textsOf, type Value } from "./value.ts";
+import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
+import { activeProfiles, isActive, orphanSetting, readModel } from "./outline.ts";
+import { entriesOf, entryOf, invalid, type Mapping, plain, textsOf, type Value } from "./value.ts";
 import { shareCopies } from "./volume_copies.ts";
-
-/** Keys at the root of a Compose file. */
-export const ROOT_KEYS = [
-  "version",
-  "name",
-  "include",
-  "services",
-  "networks",
-  "volumes",
-  "secrets",
-  "configs",
-];
 
 /**
  * Reads the Compose files of an application and the files to which they refer. Throws {@linkcode UsageError} with file, line,
@@ -144,80 +124,12 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   };
 }
 
-/**
- * Reads only the project and service names from the Compose files, including services of inactive profiles.
- * Throws like {@linkcode readApplication}.
- */
-export function readOutline(input: ComposeInput): ProjectOutline {
-  const { model, name, isNamedByFiles, reaches, variables } = readModel(input);
-  const sections = [...entriesOf(entryOf(model, "services"))];
-  const services = new Map<string, string>();
-  for (const [key, section] of sections) {
-    const container = entryOf(section, "container_name");
-    if (container !== undefined) services.set(String(plain(container)), serviceNameOf(key));
-  }
-  for (const [key] of sections) {
-    for (const each of [key, serviceNameOf(key)]) services.set(each, serviceNameOf(key));
-  }
-  return {
-    name,
-    services,
-    keys: new Map(sections.map(([key]) => [serviceNameOf(key), key])),
-    activeServices: sections.filter(([, section]) => isActive(section, activeProfiles(input, variables))).map(
-      ([key]) => serviceNameOf(key),
-    ),
-    orphans: orphanSetting(variables),
-    folder: reaches.folder,
-    namingDirectory: isNamedByFiles ? reaches.folder : undefined,
-  };
-}
-
 /** Returns the profiles of the services with these names. */
 function profilesOf(model: Mapping, names: readonly string[]): string[] {
   return [...entriesOf(entryOf(model, "services"))].filter(([key]) =>
     names.map(serviceNameOf).includes(serviceNameOf(key))
   )
     .flatMap(([, section]) => entryOf(section, "profiles") ?? []).flatMap((value) => textsOf(value));
-}
-
-/** Finds and merges the Compose files. */
-export function readModel(input: ComposeInput) {
-  const { files, folder, variables, reaches, defaultName } = findProjectFiles(input);
-  const given = input.projectName ?? variables.setting("COMPOSE_PROJECT_NAME");
-  const read = (name: string) => {
-    const notes = new Notes();
-    const all = variables.withProjectName(name);
-    return {
-      model: new ModelReader({ cwd: input.cwd, notes, reaches }).read({ files, folder, variables: all }),
-      notes,
-      variables: all,
-    };
-  };
-  const expected = given || nameOfDirectory(folder);
-  let result = read(expected);
-  const own = entryOf(result.model, "name");
-  const name = given || own === undefined
-    ? parsedName(expected)
-    : parsedBy(own, (text) => parseApplicationName(normalizedName(text) || text));
-  // Read the Compose files again if the project's final name differs from the expected one, because they may
-  // refer to COMPOSE_PROJECT_NAME.
-  if (name !== expected) result = read(name);
-  for (const [key, value] of result.model.entries) {
-    if (!ROOT_KEYS.includes(key)) {
-      throw invalid(value, "there is no such key in Compose, or it is not supported");
-    }
-  }
-  const isNamedByUser = Boolean(input.projectName ?? input.environment.COMPOSE_PROJECT_NAME);
-  const isNamedByFiles = !isNamedByUser && name !== defaultName;
-  return { ...result, name, files, folder, reaches, isNamedByFiles, isNamedByUser };
-}
-
-function parsedName(text: string): string {
-  try {
-    return parseApplicationName(text);
-  } catch (error) {
-    throw new UsageError(`${(error as Error).message}; give one with -p`, { cause: error });
-  }
 }
 
 /** Returns the services without profiles, and those with an active profile. */
@@ -229,23 +141,6 @@ function activeServices(model: Mapping, profiles: readonly string[]): [string, V
   }
   if (active.length > MAX_SERVICES) throw invalid(services!, `there are more than ${MAX_SERVICES} services`);
   return active.map(([key, section]) => [key, withoutEmptyTexts(section)]);
-}
-
-function isActive(section: Value, profiles: readonly string[]): boolean {
-  const value = entryOf(section, "profiles");
-  const own = value === undefined ? [] : textsOf(value);
-  return own.length === 0 || profiles.includes("*") || own.some((profile) => profiles.includes(profile));
-}
-
-function activeProfiles({ profiles }: ComposeInput, variables: Project["variables"]): readonly string[] {
-  if (profiles.length > 0) return profiles;
-  return (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
-}
-
-function orphanSetting(variables: Project["variables"]): ComposeApplication["orphans"] {
-  const isSet = (name: `COMPOSE_${string}`) => /^(1|t|true|y)$/i.test(variables.setting(name) ?? "");
-  if (isSet("COMPOSE_IGNORE_ORPHANS")) return "ignore";
-  if (isSet("COMPOSE_REMOVE_ORPHANS")) return "remove";
 }
 
 /**

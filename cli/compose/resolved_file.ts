@@ -3,7 +3,7 @@
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { serviceNameOf } from "../parse/values.ts";
 import { isUrl } from "./build.ts";
-import { readModel } from "./mod.ts";
+import { readModel } from "./outline.ts";
 import type { Variables } from "./model/variables.ts";
 import { definedName } from "./service/external.ts";
 import { volumeEntry } from "./service/volume_entry.ts";

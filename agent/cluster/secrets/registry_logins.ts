@@ -1,7 +1,8 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegistryCredentialsSchema } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { type Credentials, parseRegistry } from "../../../runtime/image/mod.ts";
+import type { Credentials } from "../../../runtime/image/mod.ts";
+import { parseRegistry } from "../../../runtime/image/reference.ts";
 import type { Records } from "../records/records.ts";
 
 const PREFIX = "registry/";

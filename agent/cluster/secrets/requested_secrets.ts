@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type RecordVersion, RecordVersionSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
-import { parseReference } from "../../../runtime/image/mod.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
 import { secretKey, secretNameOf } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
 import { registryKey } from "./registry_logins.ts";

@@ -1,4 +1,4 @@
-import { readModel } from "../../compose/mod.ts";
+import { readModel } from "../../compose/outline.ts";
 import { definedName } from "../../compose/service/external.ts";
 import { shellWords } from "../../compose/service/shell_words.ts";
 import type { ComposeInput } from "../../compose/types.ts";

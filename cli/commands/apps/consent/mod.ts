@@ -75,7 +75,7 @@ function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
  */
 async function store({ project, granted }: Consent, io: Io): Promise<void> {
   if (granted === undefined) return;
-  const path = statePath(project, { kind: "consent", io });
+  const path = await statePath(project, { kind: "consent", io });
   // Without HOME, the user's consent cannot be stored, which normally prints a note. Skip the note if the
   // consent is only for mounts: the cluster remembers those after a successful deployment, so the user is not
   // asked again.

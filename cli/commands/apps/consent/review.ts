@@ -12,7 +12,7 @@ import { printable } from "../../../output/mod.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
-import { type HostMount, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
+import { type HostMount, keyOf, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
 
 /**
@@ -141,15 +141,6 @@ export async function checkoutConsent(project: ProjectKey, io: Io): Promise<Cons
   const { allowed, mounts } = await readConsent(project, io);
   const added = [CHECKED_OUT, keyOf({ kind: "application", name: project.application.name })];
   return { project, reaches: [], granted: { allowed: [...new Set([...allowed, ...added])], mounts } };
-}
-
-/** Whether the user has already allowed the Compose files in this directory to use the application name. */
-export async function isOwnApplication(
-  name: string,
-  { folder, io }: { folder: string; io: Io },
-): Promise<boolean> {
-  const { allowed } = await readConsent({ folder, application: { name } }, io);
-  return allowed.includes(keyOf({ kind: "application", name }));
 }
 
 /**
@@ -286,8 +277,4 @@ function shownName({ name, targets }: ExternalAccess): string {
 
 function keysOf(reach: ExternalAccess): string[] {
   return [keyOf(reach), ...(reach.targets ?? []).map((target) => JSON.stringify([keyOf(reach), target]))];
-}
-
-function keyOf({ kind, name }: Pick<ExternalAccess, "kind" | "name">): string {
-  return `${kind} ${name}`;
 }

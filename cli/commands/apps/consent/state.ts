@@ -1,6 +1,6 @@
 /** Locates the user's local state files, and reads the stored consent. Only `grantConsent` writes consent. */
 
-import { createHash } from "node:crypto";
+import type { ExternalAccess } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 
@@ -32,12 +32,14 @@ export interface HostMount {
  * Returns the path of a project's local state file of the given kind, or undefined if the user has no home
  * directory.
  */
-export function statePath(
+export async function statePath(
   { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes" | "home"; io: Io },
-): string | undefined {
+): Promise<string | undefined> {
   const state = stateDirectory(io);
-  const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
+  // `exec` comes here too, and would start much more slowly with `node:crypto`.
+  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(folder));
+  const hash = new Uint8Array(digest).toHex().slice(0, 32);
   return state && `${state}/${kind}/${application.name}.${hash}.json`;
 }
 
@@ -56,7 +58,7 @@ export function stateDirectory(io: Io): string | undefined {
  * consent.
  */
 export async function readConsent(project: ProjectKey, io: Io): Promise<StoredConsent> {
-  const path = statePath(project, { kind: "consent", io });
+  const path = await statePath(project, { kind: "consent", io });
   try {
     const { allowed = [], mounts = [] } = path === undefined ? {} : JSON.parse(io.readTextFile(path));
     return { allowed: [...allowed], mounts: [...mounts] };
@@ -68,6 +70,20 @@ export async function readConsent(project: ProjectKey, io: Io): Promise<StoredCo
     }
     return { allowed: [], mounts: [] };
   }
+}
+
+/** Whether the user has already allowed the Compose files in this directory to use the application name. */
+export async function isOwnApplication(
+  name: string,
+  { folder, io }: { folder: string; io: Io },
+): Promise<boolean> {
+  const { allowed } = await readConsent({ folder, application: { name } }, io);
+  return allowed.includes(keyOf({ kind: "application", name }));
+}
+
+/** Returns the key under which the consent to an access is stored. */
+export function keyOf({ kind, name }: Pick<ExternalAccess, "kind" | "name">): string {
+  return `${kind} ${name}`;
 }
 
 /**

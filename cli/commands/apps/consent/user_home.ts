@@ -9,7 +9,8 @@ import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../../client/mod.ts";
-import { readApplication, readOutline } from "../../../compose/mod.ts";
+import { readApplication } from "../../../compose/mod.ts";
+import { readOutline } from "../../../compose/outline.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication, ComposeInput } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
@@ -100,7 +101,7 @@ export async function readWithUserHome(
  * inferred later.
  */
 export async function rememberUserHome({ project, io }: Pick<Deployment, "project" | "io">): Promise<void> {
-  const path = statePath(project, { kind: "home", io });
+  const path = await statePath(project, { kind: "home", io });
   if (path === undefined) return;
   try {
     await io.writePrivateFile(path, `${JSON.stringify({ home: project.userHome ?? "" })}\n`);
@@ -116,7 +117,7 @@ async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Prom
     // Decide what `~` means only from the deployments that were made on this machine. The cluster may have
     // recorded the home directory of another machine, which would be wrong here.
     const isKnown = (await readConsent(project, io)).allowed.length > 0;
-    const remembered = rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
+    const remembered = await rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
     return { home: remembered && existsSync(remembered) ? remembered : undefined, paths: [] };
   }
   const api = connectApi(options, io);
@@ -133,7 +134,7 @@ async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Prom
   }
   // If no home directory was stored for the project, use HOME. Version 0.4.0 stored none, and used HOME even
   // under sudo.
-  const remembered = rememberedHome(project, io);
+  const remembered = await rememberedHome(project, io);
   return { home: (remembered ?? io.env("HOME")) || undefined, isRemembered: Boolean(remembered), paths };
 }
 
@@ -141,8 +142,8 @@ async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Prom
  * Returns the home directory stored by the latest deployment from this machine. The result is empty if that
  * deployment used none, and undefined if nothing is stored.
  */
-function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): string | undefined {
-  const path = statePath(project, { kind: "home", io });
+async function rememberedHome(project: ProjectKey, io: ProjectSource["io"]): Promise<string | undefined> {
+  const path = await statePath(project, { kind: "home", io });
   try {
     const home = path && JSON.parse(io.readTextFile(path)).home;
     return typeof home === "string" ? home : undefined;

@@ -62,7 +62,7 @@ export async function deploymentOf(
   const { project } = loaded;
   const { name } = project.application;
   const isDryRun = options.dryRun === true;
-  const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
+  const memoryFile = isDryRun ? undefined : await statePath(project, { kind: "notes", io });
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownDirectories(project, { api, action });
