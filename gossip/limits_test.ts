@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { encodeAlive, encodeIndirectPing } from "./codec/messages.ts";
 import { encodeJoin, encodeQuery, encodeUserEvent } from "./codec/serf_messages.ts";
-import { concatBytes, NO_BYTES } from "./codec/text.ts";
+import { concatBytes } from "../runtime/lib/streams.ts";
+import { NO_BYTES } from "./codec/text.ts";
 import { Endpoint } from "./endpoint.ts";
 import { MAX_NODES } from "./memberlist/merge_rules.ts";
 import { MAX_CHECKS, MAX_PENDING } from "./memberlist/prober.ts";

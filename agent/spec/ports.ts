@@ -1,4 +1,4 @@
-import { isIP, isIPv4, isIPv6 } from "node:net";
+import { isIP, isIPv4 } from "node:net";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
 import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
 import type { PublishedPort, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -106,7 +106,8 @@ export function hostPortsOf({ protocol, hostAddress: given, hostPort, count }: P
 
 /** Returns the shortest form of an IPv6 address, and any other text unchanged. */
 export function canonicalAddress(text: string): string {
-  return isIPv6(text) ? URL.parse(`http://[${text}]`)?.hostname.slice(1, -1) ?? text : text;
+  if (!/^[\da-f:.]+$/i.test(text)) return text;
+  return URL.parse(`http://[${text}]`)?.hostname.slice(1, -1) ?? text;
 }
 
 /** Returns one TCP port on all addresses, as the HTTP proxy uses it. */
@@ -133,7 +134,7 @@ export function relayedPorts({ hostPort, count }: HostPorts): number[] {
 export function hostPortsText({ hostAddress, hostPort, count, protocol }: HostPorts): string {
   const address = hostAddress === undefined
     ? ""
-    : isIPv6(hostAddress)
+    : hostAddress.includes(":")
     ? `[${hostAddress}]:`
     : `${hostAddress}:`;
   return `${address}${rangeText(hostPort, count)}${protocol === "udp" ? "/udp" : ""}`;

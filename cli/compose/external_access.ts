@@ -1,4 +1,3 @@
-import { isUtf8 } from "node:buffer";
 import { basename, dirname, join, resolve } from "node:path";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
@@ -143,9 +142,7 @@ export class AccessCollector {
    */
   readText(path: string, shown: string): string {
     try {
-      const { data } = this.read(path, MAX_FILE_BYTES);
-      if (!isUtf8(data)) throw new Error("it is not UTF-8 text");
-      return new TextDecoder().decode(data);
+      return decodeText(this.read(path, MAX_FILE_BYTES).data);
     } catch (cause) {
       throw new UsageError(`Cannot read "${printable(shown)}": ${fileProblem(cause)}`, { cause });
     }
@@ -170,5 +167,13 @@ export function realPath(path: string): string {
     return Deno.realPathSync(path);
   } catch {
     return join(realPath(dirname(path)), basename(path)); // The path cannot be resolved, so resolve only its parent. Any error is reported later, when the path is opened.
+  }
+}
+
+function decodeText(data: Uint8Array): string {
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(data);
+  } catch (cause) {
+    throw new Error("it is not UTF-8 text", { cause });
   }
 }

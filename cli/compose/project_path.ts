@@ -4,8 +4,8 @@
  * openPath} opens exactly that result or fails.
  */
 
-import { Buffer } from "node:buffer";
 import { dirname, join } from "node:path";
+import { concatBytes } from "../../runtime/lib/streams.ts";
 import { isWithin } from "../../agent/spec/mounts.ts";
 import { type ForeignFile, openWithoutLinks, PathError } from "../../runtime/files/foreign_trees.ts";
 import { isLink } from "./local_files.ts";
@@ -109,7 +109,7 @@ class OpenedPath implements Disposable {
     while (true) {
       const chunk = new Uint8Array(CHUNK_BYTES);
       const count = file.readSync(chunk);
-      if (count === null) return Buffer.concat(chunks);
+      if (count === null) return concatBytes(chunks);
       size += count;
       if (size > maxBytes) throw new Error(`it has more than ${maxBytes} bytes`);
       chunks.push(chunk.subarray(0, count));

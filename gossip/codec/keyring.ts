@@ -5,7 +5,8 @@ import {
   type KeyObject,
   timingSafeEqual,
 } from "node:crypto";
-import { concatBytes, equalBytes, NO_BYTES } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { equalBytes, NO_BYTES } from "./text.ts";
 
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;

@@ -1,5 +1,6 @@
 import { DecodeError } from "./error.ts";
-import { concatBytes, NO_BYTES, utf8 } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { NO_BYTES, utf8 } from "./text.ts";
 import { MessageType } from "./types.ts";
 
 /**

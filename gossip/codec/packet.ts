@@ -1,7 +1,8 @@
 import type { Random } from "../random.ts";
 import type { AliveCache } from "./alive_cache.ts";
 import { Compressor } from "./compress.ts";
-import { concatBytes, crc32, sameBytes } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { crc32, sameBytes } from "./text.ts";
 import { DecodeError } from "./error.ts";
 import { ENCRYPTION_OVERHEAD, type Keyring } from "./keyring.ts";
 import { encodeLabelHeader, labelHeaderLength } from "./label.ts";

@@ -12,7 +12,8 @@ import { PacketCodec } from "./packet.ts";
 import * as serf from "./serf_messages.ts";
 import { StreamCodec } from "./stream.ts";
 import { decodeTags, encodeTags } from "./tags.ts";
-import { concatBytes, toHex } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { toHex } from "./text.ts";
 
 const random = seededRandom(99);
 const NAMES = [

@@ -8,7 +8,8 @@ import { MsgpackReader } from "./msgpack_reader.ts";
 import { MsgpackWriter } from "./msgpack_writer.ts";
 import type { WrapOptions } from "./packet.ts";
 import { decodePushPull, decodePushPullHeader, type PushPull } from "./push_pull.ts";
-import { concatBytes, equalBytes, NO_BYTES } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { equalBytes, NO_BYTES } from "./text.ts";
 import { type Ack, MessageType, type Ping } from "./types.ts";
 
 /** Decoded message of a stream, which carries at most one message in each direction. */

@@ -14,7 +14,8 @@ import { encodePushPull } from "./push_pull.ts";
 import * as internal from "./serf_internal.ts";
 import { decodeSerfPushPull, encodeSerfPushPull } from "./serf_push_pull.ts";
 import { encodeUserStream, StreamCodec } from "./stream.ts";
-import { concatBytes, equalBytes, toHex } from "./text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { equalBytes, toHex } from "./text.ts";
 import { MessageType } from "./types.ts";
 
 interface Vector {

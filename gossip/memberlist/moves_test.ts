@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { encodeAlive, encodeDead, encodeSuspect } from "../codec/messages.ts";
 import { encodeLeave } from "../codec/serf_messages.ts";
-import { concatBytes } from "../codec/text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
 import { MessageType, NodeState } from "../codec/types.ts";
 import { Endpoint } from "../endpoint.ts";
 import { Bench } from "../testing.ts";

@@ -1,7 +1,7 @@
 import { AliveCache } from "../codec/alive_cache.ts";
 import * as codec from "../codec/serf_messages.ts";
 import { encodeTags, type Tags } from "../codec/tags.ts";
-import { concatBytes } from "../codec/text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
 import type { Alive } from "../codec/types.ts";
 import { Endpoint } from "../endpoint.ts";
 import type { MemberlistConfig } from "../memberlist/config.ts";

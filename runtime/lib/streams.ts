@@ -17,3 +17,16 @@ export async function* mapError<T>(
     throw translate(error);
   }
 }
+
+/** Joins byte arrays. Unlike `Buffer.concat`, it loads none of Node's modules. */
+export function concatBytes(parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
+  let length = 0;
+  for (const part of parts) length += part.length;
+  const out = new Uint8Array(length);
+  let at = 0;
+  for (const part of parts) {
+    out.set(part, at);
+    at += part.length;
+  }
+  return out;
+}

@@ -1,7 +1,8 @@
 import { encodeAlive, encodePing, encodeSuspect } from "../../gossip/codec/messages.ts";
 import { encodeCompound } from "../../gossip/codec/packet.ts";
 import { encodeUserEvent } from "../../gossip/codec/serf_messages.ts";
-import { concatBytes, utf8 } from "../../gossip/codec/text.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import { utf8 } from "../../gossip/codec/text.ts";
 import { Endpoint } from "../../gossip/endpoint.ts";
 import { Checks } from "../sim/checks.ts";
 import { massRestart } from "../sim/mass_restart.ts";

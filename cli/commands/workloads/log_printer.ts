@@ -1,4 +1,4 @@
-import { Buffer } from "node:buffer";
+import { concatBytes } from "../../../runtime/lib/streams.ts";
 import { hasColors, type Io } from "../../io.ts";
 
 /** Maximum line length in UTF-16 code units; longer lines are split. */
@@ -93,7 +93,7 @@ export class LogPrinter {
       from = to;
     }
     this.#open = data.at(-1) === NEWLINE ? undefined : container;
-    return Buffer.concat(parts);
+    return concatBytes(parts);
   }
 }
 
