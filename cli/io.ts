@@ -43,6 +43,11 @@ export interface Io {
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
   /** Waits for `ms` milliseconds. Rejects when the signal aborts. */
   sleep(ms: number, signal: AbortSignal): Promise<void>;
+  /**
+   * Replaces `setTimeout` for the timeouts of calls to a local agent. The timer need not keep the process
+   * running. Returns a function that cancels it.
+   */
+  startTimer?(ms: number, action: () => void): () => void;
   readTextFile(path: string): string;
   /** Whether a file is locked exclusively through another file descriptor; see flock(2). */
   isLocked(path: string): boolean;

@@ -2,10 +2,8 @@ import type { ClientHttp2Stream } from "node:http2";
 import type { Interceptor, Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { ApiSession, type ApiSessionOptions } from "../../agent/api/tls/api_session.ts";
+import { PING_INTERVAL_MS } from "./local_transport.ts";
 import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
-
-/** Interval of HTTP/2 keepalive pings during long calls, in milliseconds. */
-const PING_INTERVAL_MS = 30_000;
 
 export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
   /** The command's environment variables, which may configure an HTTP proxy. */
@@ -22,7 +20,7 @@ export interface Http2Api {
 }
 
 /**
- * Returns a gRPC client based on `node:http2`. It supports all calls, but loading it takes a third of a short
+ * Returns a gRPC client based on `node:http2`. It supports TLS, but loading it takes a third of a short
  * command's CPU time, so import this module lazily.
  */
 export function openHttp2Api(url: URL, { env, interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {

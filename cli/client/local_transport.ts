@@ -1,85 +1,218 @@
-import type { DescMethod } from "@bufbuild/protobuf";
-import type { Interceptor, Transport } from "@connectrpc/connect";
-import { type UniversalClientFn, validateReadWriteMaxBytes } from "@connectrpc/connect/protocol";
-import { createTransport as createGrpcWebTransport } from "@connectrpc/connect/protocol-grpc-web";
-import { createConnectTransport } from "@connectrpc/connect-web";
-import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
+import {
+  create,
+  type DescMessage,
+  type DescMethod,
+  fromBinary,
+  type MessageInitShape,
+  type MessageShape,
+  toBinary,
+} from "@bufbuild/protobuf";
+import { Code, ConnectError, type Transport } from "@connectrpc/connect";
+import { encodeEnvelope } from "@connectrpc/connect/protocol";
+import { codeFromHttpStatus, findTrailerError } from "@connectrpc/connect/protocol-grpc";
+import { readUint32 } from "../../agent/proxy/http2/frames.ts";
+import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
+import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
+import { bareHost } from "../../runtime/lib/hosts.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
+import type { Io } from "../io.ts";
+import { Http2Exchange } from "./http2_exchange.ts";
 
-/**
- * The streaming methods that short commands use. Uploads and long operations go through `node:http2` instead,
- * which can send keepalive pings.
- */
-const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
+/** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
+export const PING_INTERVAL_MS = 30_000;
+/** Size of what precedes each gRPC message: a byte of flags, and the message's length. */
+const PREFIX_BYTES = 5;
 
-/**
- * Reports whether a streaming API method is one of the few that may use the lightweight {@linkcode
- * localTransport} instead of a full HTTP/2 client.
- */
-export function isShortStream({ name, parent }: DescMethod): boolean {
-  return SHORT_STREAMS.includes(name) || parent.name === "LogService";
+export interface LocalTransportOptions extends Pick<Io, "onConnect" | "startTimer"> {
+  /** Returns the headers with the API token. It is called for each connection. */
+  authorization(): Record<string, string>;
+  onWarning(warning: string): Promise<void>;
+  /** {@linkcode PING_INTERVAL_MS} by default. */
+  pingIntervalMs?: number;
 }
 
-export interface LocalTransportOptions {
-  /** Host of the URL, without the brackets of IPv6. */
-  hostname: string;
-  interceptors: Interceptor[];
-  /**
-   * Called when the HTTP client has been created, with a function that closes its connection to the agent.
-   */
-  onConnect?: (close: () => void) => void;
+interface Call<Input extends DescMessage, Output extends DescMessage> {
+  method: DescMethod & { input: Input; output: Output };
+  requests: AsyncIterable<MessageInitShape<Input>> | Iterable<MessageInitShape<Input>>;
+  signal?: AbortSignal;
+  /** Zero for a call without a timeout. */
+  timeoutMs?: number;
+  headers?: HeadersInit;
 }
 
 /**
- * Returns a client for an agent on this machine, without TLS. It uses `fetch`, because loading `node:http2` takes a third of a
- * short command's CPU time. Ignores HTTP_PROXY, NO_PROXY and similar variables.
+ * Returns a gRPC client for an agent on this machine, without TLS. Each call has its own connection, and
+ * ignores HTTP_PROXY and similar variables.
+ *
+ * The transports of the Connect library would make Deno compile `setTimeout`, `Headers` and an HTTP client at
+ * every start. A successful call of this transport needs none of them.
  */
-export function localTransport(
-  url: URL,
-  { hostname, interceptors, onConnect }: LocalTransportOptions,
-): Transport {
-  const client = directHttpClient({ hostname, port: Number(url.port || 80) }, { http1: false, http2: true });
-  onConnect?.(() => client.close());
-  const send: typeof fetch = (input, init) =>
-    fetch(input, { ...init, client }).catch((error) => {
-      throw error.cause ?? error; // Throw the cause, because the error itself only says "fetch failed".
-    });
-  // Omit the port from the URL, because `fetch` blocks some ports. The HTTP client already connects to the
-  // right one.
-  const common = { baseUrl: `http://${url.hostname}`, useBinaryFormat: true, interceptors };
+export function localTransport(url: URL, options: LocalTransportOptions): Transport {
   return {
-    unary: createConnectTransport({ ...common, fetch: send }).unary,
-    // Use gRPC-Web for streams. Plain gRPC needs trailers, which `fetch` hides, and a Connect stream would
-    // lose the reason for a rejection.
-    stream: createGrpcWebTransport({
-      ...common,
-      ...validateReadWriteMaxBytes(undefined, undefined, undefined),
-      httpClient: duplexClient(send),
-      acceptCompression: [],
-      sendCompression: null,
-    }).stream,
+    async unary(method, signal, timeoutMs, headers, request) {
+      const [message] = await Array.fromAsync(
+        call({ method, requests: [request], signal, timeoutMs, headers }, { url, ...options }),
+      );
+      if (message === undefined) throw new ConnectError("the response has no message", Code.Internal);
+      return withoutHeaders({ stream: false as const, service: method.parent, method, message });
+    },
+    stream(method, signal, timeoutMs, headers, requests) {
+      const message = call({ method, requests, signal, timeoutMs, headers }, { url, ...options });
+      return Promise.resolve(
+        withoutHeaders({ stream: true as const, service: method.parent, method, message }),
+      );
+    },
   };
 }
 
-/**
- * Returns an HTTP client for full-duplex streams. connect-web is made for browsers, whose `fetch` cannot
- * receive a response while still sending the request, but Deno's can.
- */
-function duplexClient(send: typeof fetch): UniversalClientFn {
-  return async ({ url, method, header, signal, body = [] }) => {
-    const response = await send(url, { method, headers: header, signal, body: ReadableStream.from(body) });
-    return {
-      status: response.status,
-      header: response.headers,
-      body: chunksOf(response),
-      trailer: new Headers(),
-    };
-  };
-}
-
-async function* chunksOf({ body }: Response): AsyncGenerator<Uint8Array> {
+/** Performs a call, and yields the messages of its response. Throws only {@linkcode ConnectError}. */
+async function* call<Input extends DescMessage, Output extends DescMessage>(
+  given: Call<Input, Output>,
+  options: LocalTransportOptions & { url: URL },
+): AsyncGenerator<MessageShape<Output>> {
+  const { method, signal, timeoutMs = 0 } = given;
+  const { url, startTimer = ordinaryTimer } = options;
+  using undo = new DisposableStack();
   try {
-    yield* body ?? [];
-  } catch (cause) {
-    throw new Error("it was closed before the response was complete", { cause });
+    const conn = await Deno.connect({ hostname: bareHost(url), port: Number(url.port || 80), signal });
+    const exchange = new Http2Exchange(conn);
+    const cancel = () => exchange.close(new Error("the call was canceled"));
+    undo.defer(() => exchange.close());
+    options.onConnect?.(cancel);
+    signal?.throwIfAborted();
+    signal?.addEventListener("abort", cancel);
+    undo.defer(() => signal?.removeEventListener("abort", cancel));
+    if (timeoutMs > 0) exchange.onClose(startTimer(timeoutMs, () => exchange.close(timedOut())));
+    if (method.methodKind !== "unary") exchange.onClose(keepPinging(exchange, options));
+    conn.setNoDelay(true);
+    exchange.start([...requestHeaders(given, url), ...Object.entries(options.authorization())]);
+    sendAll(exchange, given).catch((error) => exchange.close(error));
+    for await (const bytes of readMessages(exchange, options)) {
+      signal?.throwIfAborted();
+      yield fromBinary(method.output, bytes);
+    }
+  } catch (error) {
+    throw signal?.aborted ? ConnectError.from(signal.reason, Code.Canceled) : ConnectError.from(error);
   }
+}
+
+function requestHeaders(
+  { method, timeoutMs = 0, headers }: Call<DescMessage, DescMessage>,
+  url: URL,
+): HeaderField[] {
+  return Object.entries({
+    ":method": "POST",
+    ":scheme": "http",
+    ":authority": url.host,
+    ":path": `/${method.parent.typeName}/${method.name}`,
+    "content-type": "application/grpc+proto",
+    "te": "trailers",
+    ...timeoutMs > 0 && { "grpc-timeout": grpcTimeout(timeoutMs) },
+    ...headers && Object.fromEntries(new Headers(headers)),
+  });
+}
+
+/** Formats a timeout for gRPC, which allows at most eight digits. */
+function grpcTimeout(ms: number): string {
+  return Math.ceil(ms) < 1e8 ? `${Math.ceil(ms)}m` : `${Math.ceil(ms / 1_000)}S`;
+}
+
+async function sendAll(exchange: Http2Exchange, { method, requests }: Call<DescMessage, DescMessage>) {
+  for await (const request of requests) {
+    const bytes = toBinary(method.input, create(method.input, request));
+    if (!await exchange.send(encodeEnvelope(0, bytes))) return;
+  }
+  await exchange.endRequest();
+}
+
+/** Yields the encoded messages of a response. Throws the error that the response ends with. */
+async function* readMessages(
+  exchange: Http2Exchange,
+  { onWarning }: LocalTransportOptions,
+): AsyncGenerator<Uint8Array> {
+  const fields = new Map<string, string>();
+  const messages = new MessageSplitter();
+  for await (const part of exchange.response()) {
+    if (part instanceof Uint8Array) {
+      yield* messages.add(part);
+      continue;
+    }
+    for (const [name, value] of part) {
+      fields.set(name, value);
+      if (name === WARNING_HEADER) await onWarning(value);
+    }
+    const status = Number(fields.get(":status"));
+    if (status !== 200) {
+      throw errorIn(fields) ?? new ConnectError(`HTTP ${status}`, codeFromHttpStatus(status));
+    }
+  }
+  if (fields.get("grpc-status") === "0" && messages.isEmpty) return;
+  throw errorIn(fields) ?? new Error("it was closed before the response was complete");
+}
+
+function errorIn(fields: ReadonlyMap<string, string>): ConnectError | undefined {
+  return findTrailerError(new Headers([...fields].filter(([name]) => !name.startsWith(":"))));
+}
+
+/** Splits the body of a gRPC response into messages. */
+class MessageSplitter {
+  #pieces: Uint8Array[] = [];
+  #heldBytes = 0;
+  /** Pieces are joined only once they have this size, so that a large message is not copied for each piece. */
+  #neededBytes = PREFIX_BYTES;
+
+  get isEmpty(): boolean {
+    return this.#heldBytes === 0;
+  }
+
+  /** Returns the messages that a piece completes. */
+  add(piece: Uint8Array): Uint8Array[] {
+    this.#pieces.push(piece);
+    this.#heldBytes += piece.length;
+    if (this.#heldBytes < this.#neededBytes) return [];
+    const messages: Uint8Array[] = [];
+    let rest = concatBytes(this.#pieces);
+    for (;;) {
+      this.#neededBytes = PREFIX_BYTES + (rest.length < PREFIX_BYTES ? 0 : readUint32(rest, 1));
+      if (rest.length < this.#neededBytes) break;
+      messages.push(rest.subarray(PREFIX_BYTES, this.#neededBytes));
+      rest = rest.subarray(this.#neededBytes);
+    }
+    this.#pieces = [rest];
+    this.#heldBytes = rest.length;
+    return messages;
+  }
+}
+
+/** Fails the exchange if the agent hangs. Returns a function that stops the pings. */
+function keepPinging(exchange: Http2Exchange, options: LocalTransportOptions): () => void {
+  const { pingIntervalMs = PING_INTERVAL_MS, startTimer = ordinaryTimer } = options;
+  const ping = () => {
+    if (exchange.ping()) stop = startTimer(pingIntervalMs, ping);
+    else exchange.close(new ConnectError("the agent has stopped responding", Code.Unavailable));
+  };
+  let stop = startTimer(pingIntervalMs, ping);
+  return () => stop();
+}
+
+function ordinaryTimer(ms: number, action: () => void): () => void {
+  const timer = setTimeout(action, ms);
+  return () => clearTimeout(timer);
+}
+
+function timedOut(): ConnectError {
+  return new ConnectError("the operation timed out", Code.DeadlineExceeded);
+}
+
+/** Adds the headers and trailers that the library's types require. No command reads them, so they are empty. */
+function withoutHeaders<Response>(response: Response): Response & { header: Headers; trailer: Headers } {
+  return {
+    ...response,
+    get header() {
+      return new Headers();
+    },
+    get trailer() {
+      return new Headers();
+    },
+  };
 }

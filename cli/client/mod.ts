@@ -21,7 +21,8 @@ import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
-import { isShortStream, localTransport } from "./local_transport.ts";
+import { TlsRequiredError } from "./http2_exchange.ts";
+import { localTransport } from "./local_transport.ts";
 import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
@@ -71,8 +72,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
   const transport: Transport = {
     unary: async (method, signal, timeoutMs = CALL_TIMEOUT_MS, ...rest) =>
       await (local ?? (await http2()).transport).unary(method, signal, timeoutMs, ...rest),
-    stream: async (method, ...rest) =>
-      await (local && isShortStream(method) ? local : (await http2()).transport).stream(method, ...rest),
+    stream: async (...call) => await (local ?? (await http2()).transport).stream(...call),
   };
   const api: Api = {
     client: (service) => createClient(service, transport),
@@ -90,10 +90,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
 interface Route extends Pick<Api, "address"> {
   /** Returns the HTTP/2 connection to the agent, which supports every kind of API call. */
   http2(): Promise<Http2Api>;
-  /**
-   * A lighter transport whose code loads faster than that of HTTP/2. Set only if the agent is on this
-   * machine.
-   */
+  /** A transport whose code loads faster. Set only if the agent is on this machine and uses no TLS. */
   local?: Transport;
   /** Returns the headers with the API token; absent if the connection adds them. */
   authorization?(): Record<string, string>;
@@ -101,7 +98,8 @@ interface Route extends Pick<Api, "address"> {
 
 function directRoute(options: ClientOptions, io: Io): Route {
   const { url, isLocal, trust, authorization } = apiEndpoint(options, io);
-  const interceptors = [printWarnings(io), addHeaders(authorization)];
+  const onWarning = warningPrinter(io);
+  const interceptors = [passWarnings(onWarning), addHeaders(authorization)];
   const http2Options = { ...trust, interceptors, onConnect: io.onConnect };
   let opened: Promise<Http2Api> | undefined;
   const http2 = () =>
@@ -109,13 +107,13 @@ function directRoute(options: ClientOptions, io: Io): Route {
       openHttp2Api(url, { ...http2Options, env: isLocal ? {} : io.environment() })
     );
   const local = isLocal && url.protocol === "http:"
-    ? localTransport(url, { hostname: bareHost(url), interceptors, onConnect: io.onConnect })
+    ? localTransport(url, { authorization, onWarning, onConnect: io.onConnect, startTimer: io.startTimer })
     : undefined;
   return { http2, local, authorization, address: url.host };
 }
 
 function sshRoute(destination: SshDestination, { token, io }: { token?: string; io: Io }): Route {
-  const options = { token, io, interceptors: [printWarnings(io)] };
+  const options = { token, io, interceptors: [passWarnings(warningPrinter(io))] };
   return {
     http2: async () => (await import("./ssh_api.ts")).openSshApi(destination, options),
     address: `ssh://${destination.login}`,
@@ -226,8 +224,7 @@ function callReason(error: ConnectError, api: Api): string {
   ) {
     return `the connection to ${api.address} broke: ${text}`;
   }
-  // A TLS server responds to plain HTTP/2 with a TLS alert, which is not a valid HTTP/2 frame.
-  if (/frame with invalid size/i.test(text)) {
+  if (error.cause instanceof TlsRequiredError) {
     return `${api.address} accepts only TLS: use sudo, or --api https://${api.address} and --token`;
   }
   if (/wrong version number/i.test(text)) {
@@ -249,16 +246,21 @@ function callReason(error: ConnectError, api: Api): string {
   }
 }
 
-/** Returns an interceptor that prints each distinct warning from the agent's responses once. */
-function printWarnings(io: Io): Interceptor {
+/** Returns a function that prints each distinct warning of the agent once. */
+function warningPrinter(io: Io): (warning: string) => Promise<void> {
   const printed = new Set<string>();
+  return async (warning) => {
+    if (printed.has(warning)) return;
+    printed.add(warning);
+    await io.err(`warning: ${printable(warning, MAX_MESSAGE)}\n`);
+  };
+}
+
+function passWarnings(onWarning: (warning: string) => Promise<void>): Interceptor {
   return (next) => async (request) => {
     const response = await next(request);
     const warning = response.header.get(WARNING_HEADER);
-    if (warning !== null && !printed.has(warning)) {
-      printed.add(warning);
-      await io.err(`warning: ${printable(warning, MAX_MESSAGE)}\n`);
-    }
+    if (warning !== null) await onWarning(warning);
     return response;
   };
 }
