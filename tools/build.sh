@@ -64,10 +64,12 @@ bundle() {
   mkdir "$dir"
   {
     bundle_code cli/bundle_main.ts >"$dir/main.js" &&
+      bundle_code cli/bundle_script.ts >"$dir/script.js" &&
       bundle_code agent/proxy/process/main.ts >"$dir/proxy.js" &&
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
-      bundle_script >"$dir/agent.script" &&
-      bundle_script --external ../../../agent/agent.ts >"$dir/commands.script" &&
+      bundle_script cli/mod.ts >"$dir/agent.script" &&
+      bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
+      { printf 'export default ' && bundle_script cli/everyday.ts; } >"$dir/everyday.js" &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
   } >"$work/log" 2>&1 || {
@@ -77,9 +79,9 @@ bundle() {
   cp agent/api/dashboard/dashboard.{html,css,svg} "$dir"
 }
 
-# Prints the program as runtime/deno/compiled_program.ts runs it.
+# Prints a program as a function with the parameters of a CommonJS module. Its caller can then load Node's modules lazily.
 bundle_script() {
-  printf '(function (require, exports, module) {' && bundle_code "$@" --format cjs cli/mod.ts && printf '})\n'
+  printf '(function (require, exports, module) {' && bundle_code --format cjs "$@" && printf '})\n'
 }
 
 # Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.

@@ -143,6 +143,10 @@ is_unpacked "$dir" || unpack
 [ -x "$dir/hypercore" ] || fail "cannot run from the cache $cache: it is mounted noexec; $hint"
 
 export HYPERCORE_EXECUTABLE="$0" DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
+flags='@FLAGS@'
+# Deno caches only the functions that V8 compiles while it loads a module. The small program of these commands (cli/everyday.ts)
+# is therefore compiled completely, by one more flag of V8 after the others. Other flags need another cache.
+case ${1:-} in list | ps | logs | exec) flags=$flags,--no-lazy DENO_DIR=$dir/deno-everyday ;; esac
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
@@ -150,4 +154,5 @@ case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
 case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
 # Deno does not start in such a directory. The program enters the path anew; see runtime/lib/processes.ts.
 [ -z "$former" ] || { cd /proc/fs && export PWD="$former"; }
-exec "$dir/hypercore" run @FLAGS@ "$dir/main.js" "$@"
+# shellcheck disable=SC2086
+exec "$dir/hypercore" run $flags "$dir/main.js" "$@"

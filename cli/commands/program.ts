@@ -1,22 +1,16 @@
 import { Command } from "@commander-js/extra-typings";
 import { ansiOption, progressOption } from "../options/display.ts";
 import { addProjectOptions } from "../options/mod.ts";
-import type { Finish } from "../exit.ts";
-import type { Io } from "../io.ts";
 import { HELP } from "./help.ts";
 import { addSpellings } from "./spellings.ts";
-import { FREQUENT_COMMANDS } from "./workloads/mod.ts";
 
 /**
- * Creates a command tree that contains only the command `name`, if that is a frequently used one. Otherwise
- * returns undefined. This is faster, because declaring all commands takes longer than such a command's call
- * to the agent.
+ * Creates a command tree that contains only what `add` declares. This is faster, because declaring all
+ * commands takes longer than a short command's call to the agent.
  */
-export function programOf(name: string, io: Io, finish: Finish): Command | undefined {
-  const add = FREQUENT_COMMANDS.get(name);
-  if (add === undefined) return undefined;
+export function programWith(add: (program: Command) => void): Command {
   const program = emptyProgram();
-  add(program, io, finish);
+  add(program);
   addSpellings(program);
   return program;
 }

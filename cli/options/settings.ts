@@ -14,14 +14,17 @@ export function envName(flag: string): string {
   return `HYPERCORE_${flag.toUpperCase().replaceAll("-", "_")}`;
 }
 
+/** Returns the keys that a configuration file may contain. It is called only if there is such a file. */
+export type SettingNames = () => Promise<ReadonlySet<string>>;
+
 /**
  * Sets the flags of `command` that are missing on the command line. Their values come from environment variables or the TOML file
- * given by `--config`; environment variables take precedence. The file may contain flags of all of `wholeProgram`, but no unknown keys.
+ * given by `--config`; environment variables take precedence. The file may contain flags of other commands, but no unknown keys.
  * Throws {@linkcode UsageError}.
  */
 export async function applySettings(
   command: CommandUnknownOpts,
-  { io, wholeProgram }: { io: Io; wholeProgram: () => Promise<CommandUnknownOpts> },
+  { io, settingNames }: { io: Io; settingNames: SettingNames },
 ): Promise<void> {
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
@@ -31,7 +34,7 @@ export async function applySettings(
   const ofService = stopWorkloads || releaseFolders ? installedSettings(io) : {};
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
-  const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);
+  const file = path === undefined ? {} : await readConfigFile(path, await settingNames(), io);
   const isClient = command.name() !== "agent";
   const installed = isClient ? installedSettings(io) : {};
   for (const option of command.options) {
@@ -165,7 +168,7 @@ function parseBoolean(texts: string[], where: string): boolean {
 
 async function readConfigFile(
   path: string,
-  program: CommandUnknownOpts,
+  known: ReadonlySet<string>,
   io: Io,
 ): Promise<Record<string, unknown>> {
   const { parse } = await import("smol-toml");
@@ -176,7 +179,6 @@ async function readConfigFile(
     const reason = error instanceof Error ? error.message.split("\n")[0] : String(error);
     throw new UsageError(`Cannot read the configuration "${path}": ${reason}`, { cause: error });
   }
-  const known = settingNames(program);
   for (const key of Object.keys(file)) {
     if (!known.has(key)) throw new UsageError(`${path}: unknown key "${key}"`);
   }
@@ -197,9 +199,10 @@ function rootOf(command: CommandUnknownOpts): CommandUnknownOpts {
   return command.parent === null ? command : rootOf(command.parent);
 }
 
-function settingNames(command: CommandUnknownOpts, into = new Set<string>()): Set<string> {
+/** Returns the flags of a command tree that a configuration file can set. */
+export function settingNamesOf(command: CommandUnknownOpts, into = new Set<string>()): Set<string> {
   for (const option of command.options) if (isSetting(option)) into.add(option.name());
-  for (const child of command.commands) settingNames(child, into);
+  for (const child of command.commands) settingNamesOf(child, into);
   return into;
 }
 

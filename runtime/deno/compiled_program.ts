@@ -3,6 +3,13 @@ import { basename } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Script } from "node:vm";
 import { writeAtomically } from "../lib/files.ts";
+import { lazyModule, runCommonJs } from "./lazy_modules.ts";
+
+/**
+ * Node modules that are imported eagerly. {@linkcode lazyModule} cannot wrap them, because they are classes or
+ * their methods need the module itself as `this`.
+ */
+const LOADED: Readonly<Record<string, unknown>> = { "node:events": EventEmitter, "node:process": process };
 
 /**
  * Runs a program with V8's code cache, and returns its exports. `sourceFile` contains a function expression with the parameters of
@@ -18,10 +25,8 @@ export function runCompiled<Exports>(
   // irreproducible.
   const filename = basename(sourceFile.pathname);
   const script = new Script(Deno.readTextFileSync(sourceFile), { filename, cachedData });
-  const module = { exports: {} as Exports };
-  script.runInThisContext()(nodeModule, module.exports, module);
   return {
-    exports: module.exports,
+    exports: runCommonJs<Exports>(script.runInThisContext(), (id) => LOADED[id] ?? lazyModule(id)),
     storeCode: cachedData === undefined
       ? () => writeAtomically(fileURLToPath(codeFile), script.createCachedData(), { mode: 0o644 })
       : undefined,
@@ -35,26 +40,4 @@ function readIfExists(file: URL): Uint8Array | undefined {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;
   }
-}
-
-/**
- * Node modules that are imported eagerly. {@linkcode nodeModule} cannot wrap them for lazy loading, because
- * they are classes or their methods need the module itself as `this`.
- */
-const LOADED: Readonly<Record<string, unknown>> = { "node:events": EventEmitter, "node:process": process };
-
-/**
- * Returns a Node module that is loaded lazily, when one of its exports is first used. This saves time, because most commands need
- * only a few of the modules that their libraries import.
- */
-function nodeModule(id: string): unknown {
-  if (Object.hasOwn(LOADED, id)) return LOADED[id];
-  let module: object | undefined;
-  const get = (_: unknown, name: string | symbol) => {
-    module ??= process.getBuiltinModule(id)!;
-    return Reflect.get(module, name);
-  };
-  // Return an object that inherits from the lazy-loading proxy, not the proxy itself. esbuild's `__toESM`
-  // copies a module's own properties, of which the proxy has none, but it does keep the prototype.
-  return Object.create(new Proxy({}, { get }));
 }

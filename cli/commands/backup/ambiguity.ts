@@ -5,7 +5,7 @@ import { apiError, connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { applySettings } from "../../options/settings.ts";
+import { applySettings, settingNamesOf } from "../../options/settings.ts";
 
 /** For each subcommand of `backup`: its purpose, and the arguments that make it unambiguous. */
 const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]>> = {
@@ -30,7 +30,7 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   const command = subcommand.commands.length === 0 ? subcommand : backup;
   const { operands, unknown } = command.parseOptions(rest);
   if (operands.length > 0 || unknown.length > 0) return;
-  await applySettings(command, { io, wholeProgram: () => Promise.resolve(backup.parent!) });
+  await applySettings(command, { io, settingNames: () => Promise.resolve(settingNamesOf(backup.parent!)) });
   const api = connectApi(command.opts() as unknown as ClientOptions, io);
   try {
     // Test whether an application has this name by listing its backups. Listing the applications would miss

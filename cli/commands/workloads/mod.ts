@@ -10,30 +10,22 @@ import type { Io } from "../../io.ts";
 import {
   addClientOptions,
   clientCommand,
-  collected,
   impliedOption,
   jsonOption,
   parsed,
-  switchOption,
   workloadCommand,
 } from "../../options/mod.ts";
-import { parseEnvEntry, parseInteger, parseTtl, parseWorkloadId } from "../../parse/values.ts";
+import { parseInteger, parseTtl } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup.ts";
-import { parsePointInTime } from "../../parse/duration.ts";
+import { addExec, addList, addLogs, EVERYDAY_COMMANDS, MAX_TAIL } from "./everyday.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
-
-/** Maximum value of `--tail`, in lines. */
-const MAX_TAIL = 1_000_000;
-const DOCKER_STATES = ["created", "running", "restarting", "paused", "removing", "exited", "dead"];
 
 /**
  * The frequently used commands, by name. Each function adds one command, so that it can start without
  * building the whole command tree.
  */
-export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
-  Object.entries({ list: addList, ps: addList, logs: addLogs, run: addRun, exec: addExec }),
-);
+export const FREQUENT_COMMANDS = new Map([...EVERYDAY_COMMANDS, ["run", addRun]]);
 
 /**
  * Adds the commands `spawn`, `list` and `logs` to `parent`, which is the top level or, as in the upstream Go
@@ -52,97 +44,6 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
     });
   addList(parent, io, finish);
   addLogs(parent, io, finish);
-}
-
-/** Adds `list` and Compose's `ps`. They differ only in that `ps` hides stopped workloads by default. */
-function addList(parent: Command, io: Io, finish: Finish): void {
-  for (
-    const [name, subject] of [["list", "all workloads (containers and microVMs)"], [
-      "ps",
-      "the workloads (containers and microVMs) that have not stopped",
-    ]]
-  ) {
-    clientCommand(parent, name).description(`list ${subject}; in a project's directory, only that project's`)
-      .argument("[ids...]", "only these services, applications or workloads")
-      .option("-A, --all-apps", "list the workloads of the whole cluster, even in a project's directory")
-      .addOption(
-        switchOption("-a, --all", "also list stopped workloads, and one-off containers from run").hideHelp(
-          name === "list",
-        ),
-      )
-      .addOption(
-        onlyFlag(
-          collected("--status <state>", "only workloads in this Docker state, such as exited", parseState),
-        ),
-      )
-      .addOption(
-        onlyFlag(collected("--filter <status=state>", "the same as --status", parseStateFilter).hideHelp()),
-      )
-      .addOption(switchOption("--services", "print only the service names"))
-      .option("-q, --quiet", "print only the workload ids")
-      .addOption(
-        onlyFlag(
-          new Option(
-            "--format <format>",
-            "output format; json prints one line per workload, with the fields of docker compose ps",
-          ).choices([
-            "table",
-            "json",
-          ]),
-        ),
-      )
-      .addOption(switchOption("--no-trunc", "print all columns, even on a narrow terminal"))
-      .addOption(jsonOption())
-      .action(async (ids, options) => {
-        const { list } = await import("./list.ts");
-        finish(await list(ids, { ...options, all: name === "list" || options.all || options.json }, io));
-      });
-  }
-}
-
-function parseState(text: string): string {
-  if (DOCKER_STATES.includes(text)) return text;
-  throw new Error(`it must be one of ${DOCKER_STATES.join(", ")}`);
-}
-
-function parseStateFilter(text: string): string {
-  if (text.startsWith("status=")) return parseState(text.slice("status=".length));
-  throw new Error("it must be status=STATE");
-}
-
-function addLogs(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "logs").description("print the logs of services or workloads")
-    .argument("[ids...]", "services, applications or workloads (default: the current project)")
-    .addOption(
-      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
-    )
-    .option(
-      "-f, --follow",
-      "keep printing new output, even when a workload restarts or moves to another node",
-    )
-    .addOption(
-      parsed(
-        "-n, --tail <lines>",
-        'print only this many lines from the end of the log, or "all"',
-        (text) => text === "all" ? Infinity : parseInteger(text, 0, MAX_TAIL),
-      ),
-    )
-    .addOption(
-      parsed(
-        "--since <time>",
-        "only lines since this time, or since a duration ago such as 10m",
-        parsePointInTime,
-      ),
-    )
-    .addOption(parsed("--until <time>", "only lines up to this time", parsePointInTime))
-    .option("--no-color", "do not color the service names")
-    .option("--no-log-prefix", "do not print the service name before each line")
-    .option("-t, --timestamps", "print the time of each line")
-    .addOption(jsonOption())
-    .action(async (ids, options) => {
-      const { logs } = await import("./logs.ts");
-      finish(await logs(options.id === undefined ? ids : [options.id, ...ids], options, io));
-    });
 }
 
 /** Adds the commands that work with running workloads, and `run`. */
@@ -243,46 +144,5 @@ function addRun(parent: Command, io: Io, finish: Finish): void {
     .action(async (words, options) => {
       const { run } = await import("./run.ts");
       finish(await run(words, { ...options, ...readRunOptions() }, io));
-    });
-}
-
-function addExec(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "exec").description("run a command inside a service or workload")
-    .addOption(
-      parsed(
-        "--id <id>",
-        "id or name of the workload, as an alternative to the first argument",
-        parseWorkloadId,
-      ),
-    )
-    .addOption(
-      onlyFlag(new Option("-d, --detach", "run the command in the background, without input and output")),
-    )
-    .option("-i, --interactive", "connect standard input (the default for a service, and with -T)")
-    .option("-t, --tty", "allocate a terminal")
-    .option(
-      "-T, --no-tty",
-      "do not allocate a terminal (a service gets one by default when run from a terminal)",
-    )
-    .addOption(
-      collected(
-        "-e, --env <K=V|K>",
-        "environment variable; K alone takes its value from your environment",
-        parseEnvEntry,
-      ),
-    )
-    .option("-u, --user <user[:group]>", "user to run as, by name or uid")
-    .option("-w, --workdir <dir>", "working directory")
-    .option(
-      "--detach-keys <keys>",
-      "key sequence that disconnects and leaves the process running",
-      "ctrl-p,ctrl-q",
-    )
-    .passThroughOptions()
-    .argument("[id...]", "the service or workload, followed by the command and its arguments")
-    .usage("[options] ID COMMAND [ARGUMENT…]")
-    .action(async (words, options) => {
-      const { exec } = await import("./exec.ts");
-      finish(await exec(words, options, io));
     });
 }

@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { EVERYDAY_COMMANDS } from "../../../cli/commands/workloads/everyday.ts";
 import { POLL_INTERVAL_VARIABLE } from "../../../runtime/deno/socket_polling.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
@@ -20,7 +21,7 @@ export function denoArgs(
 ): string[] {
   const program = bundle === undefined
     ? ["-A", "--no-check", "--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
-    : [...flagsIn(bundle) ?? FLAGS, `${bundle}/main.js`];
+    : [...launcherFlags(bundle, args[0]), `${bundle}/main.js`];
   return ["run", ...flags, ...program, ...args];
 }
 
@@ -34,6 +35,13 @@ export function invocation(
   return executable !== undefined && flags.length === 0 && bundle === undefined
     ? [executable, [...args]]
     : [Deno.execPath(), denoArgs(args, flags, bundle)];
+}
+
+/** Returns the flags with which tools/launcher.sh runs a command of a bundle. */
+function launcherFlags(bundle: string, command: string): string[] {
+  const flags = flagsIn(bundle) ?? FLAGS;
+  const isEveryday = EVERYDAY_COMMANDS.has(command) && existsSync(`${bundle}/everyday.js`);
+  return isEveryday ? flags.with(-1, `${flags.at(-1)},--no-lazy`) : flags;
 }
 
 /** Returns the flags in a directory's `deno-flags`, if it has that file. It lets the bundle of an earlier build run with its own flags. */

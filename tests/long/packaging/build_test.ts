@@ -191,7 +191,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
         const connection = await listener.accept();
         assert.equal(Deno.readTextFileSync(`/proc/${child.pid}/comm`), "hypercore\n");
         const words = Deno.readTextFileSync(`/proc/${child.pid}/cmdline`).split("\0");
-        const tested = denoArgs([], [], unpacked(join(dir, "first")));
+        const tested = denoArgs(["list"], [], unpacked(join(dir, "first")));
         assert.deepEqual(words.slice(1, tested.length + 1), tested);
         const umask = (pid: string | number) =>
           Deno.readTextFileSync(`/proc/${pid}/status`).match(/^Umask:.*$/m)?.[0];
@@ -266,7 +266,14 @@ Deno.test("the build is one self-contained executable", async (t) => {
       assert.equal(code, 0, err);
     });
     await t.step("the bundle has no paths of Deno's cache", async () => {
-      const search = ["-lE", "/(commander|hono)/[0-9]", "agent.script", "commands.script", "proxy_worker.js"];
+      const search = [
+        "-lE",
+        "/(commander|hono)/[0-9]",
+        "agent.script",
+        "commands.script",
+        "everyday.js",
+        "proxy_worker.js",
+      ];
       assert.deepEqual(await command("grep", search, {}, unpacked(join(dir, "b"))), {
         code: 1,
         out: "",

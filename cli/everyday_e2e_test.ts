@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import { denoArgs } from "../tests/e2e/support/deno_args.ts";
+import { serveFakeApi } from "./testing/fake_api.ts";
+
+/** Makes the program report each of Node's modules that it loads. */
+const SPY = `const real = process;
+Object.defineProperty(globalThis, "process", {
+  value: { env: real.env, getBuiltinModule: (id) => (console.error("loaded", id), real.getBuiltinModule(id)) },
+});`;
+
+Deno.test("the built ps, logs and exec load none of Node's modules", {
+  ignore: !Deno.env.has("HYPERCORE_BUNDLE"),
+}, async () => {
+  const replica = { application: "shop", service: "web", slot: 1 };
+  const publish = [{ hostPort: 80, port: 80 }];
+  await using api = await serveFakeApi({
+    cluster: {
+      list: () => ({ states: [{ workloads: [{ id: "w1", sourceRequest: { replica, publish } }] }] }),
+    },
+    logs: { async *read() {} },
+    workloads: {
+      async *exec() {
+        yield { response: { case: "exitCode", value: 0 } };
+      },
+    },
+  });
+  const dir = await Deno.makeTempDir({ prefix: "hc-everyday-" });
+  await using cleanup = new AsyncDisposableStack();
+  cleanup.defer(() => Deno.remove(dir, { recursive: true }));
+  await Deno.writeTextFile(
+    `${dir}/compose.yaml`,
+    "services: { web: { image: '${IMAGE}', volumes: [./a:/a] } }",
+  );
+  await Deno.writeTextFile(`${dir}/.env`, "IMAGE=web\n");
+  await Deno.writeTextFile(`${dir}/spy.js`, SPY);
+  await Deno.writeTextFile(`${dir}/settings.toml`, 'node-name = "n1"\n');
+  const errorsOf = async (...args: string[]) => {
+    const { code, stderr } = await new Deno.Command(Deno.execPath(), {
+      args: denoArgs(args, [`--preload=${dir}/spy.js`]),
+      cwd: dir,
+      env: { HYPERCORE_API: api.address, COMPOSE_PROJECT_NAME: "shop" },
+    }).output();
+    const errors = new TextDecoder().decode(stderr);
+    assert.equal(code, 0, errors);
+    return errors;
+  };
+  for (const args of [["ps"], ["logs", "web"], ["exec", "-T", "web", "true"]]) {
+    assert.equal(await errorsOf(...args), "");
+  }
+  // The keys of a configuration file are checked against all commands, which only the larger program has.
+  await errorsOf("ps", "--config", "settings.toml");
+});
