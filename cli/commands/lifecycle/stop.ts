@@ -2,12 +2,13 @@ import { MAX_GRACE_MS } from "../../../agent/spec/limits.ts";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService, type AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import { removeUnneededDockerBlock } from "../migration/docker/docker_block.ts";
+import { mayHaveDockerBlock, removeUnneededDockerBlock } from "../migration/docker/docker_block.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
 import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
@@ -154,7 +155,7 @@ export async function removeTargets(
     renewed.push(...await volumesToRenew(selection, targets));
   }
   const apps = targets.api.client(AppService);
-  const code = await perform(targets, {
+  const removal = perform(targets, {
     done: "Removed",
     async *onServices({ application, services }, call) {
       if (options.grace !== undefined) {
@@ -176,9 +177,20 @@ export async function removeTargets(
     },
     onWorkload: (id) => removeWorkload(id, targets),
   });
+  // Ask Docker during the removal, because that starts several processes.
+  const [code, blocked] = await allDone([removal, blockedInDocker(targets)]);
   if (code === exitCode.ok) await renewVolumes(renewed, targets);
-  for (const { application } of targets.selections) await removeUnneededDockerBlock(application, targets);
+  for (const application of blocked) await removeUnneededDockerBlock(application, targets);
   return code;
+}
+
+/** Returns the names of the applications that are removed completely, and that Docker may be blocked from starting. */
+async function blockedInDocker(targets: Targets): Promise<string[]> {
+  const blocked: string[] = [];
+  for (const { application, services } of targets.selections) {
+    if (services.length === 0 && await mayHaveDockerBlock(application, targets)) blocked.push(application);
+  }
+  return blocked;
 }
 
 /**

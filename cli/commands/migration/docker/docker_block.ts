@@ -97,6 +97,18 @@ export async function hasDockerBlock(application: string, io: Io): Promise<boole
     (await engine.containers()).some((each) => isOfApplication(each, application) && isBlocked(each));
 }
 
+/**
+ * Reports whether {@linkcode removeUnneededDockerBlock} may have work to do or an error to print. Never
+ * throws.
+ */
+export async function mayHaveDockerBlock(
+  application: string,
+  { options, io }: Pick<Deployment, "options" | "io">,
+): Promise<boolean> {
+  if (!isRootOnNode({ options, io })) return false;
+  return await hasDockerBlock(application, io).catch((error) => !isEngineStopped(error));
+}
+
 export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
   return NetworkSettings?.Networks?.[NETWORK] !== undefined;
 }
