@@ -145,8 +145,8 @@ is_unpacked "$dir" || unpack
 export HYPERCORE_EXECUTABLE="$0" DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
 flags='@FLAGS@'
 # Deno caches only the functions that V8 compiles while it loads a module. The small program of these commands (cli/everyday.ts)
-# is therefore compiled completely, by one more flag of V8 after the others. Other flags need another cache.
-case ${1:-} in list | ps | logs | exec) flags=$flags,--no-lazy DENO_DIR=$dir/deno-everyday ;; esac
+# is therefore compiled completely. It exits too soon to gain from V8's baseline compiler. Other flags need another cache.
+case ${1:-} in list | ps | logs | exec) flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-everyday ;; esac
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac

@@ -41,7 +41,7 @@ export function invocation(
 function launcherFlags(bundle: string, command: string): string[] {
   const flags = flagsIn(bundle) ?? FLAGS;
   const isEveryday = EVERYDAY_COMMANDS.has(command) && existsSync(`${bundle}/everyday.js`);
-  return isEveryday ? flags.with(-1, `${flags.at(-1)},--no-lazy`) : flags;
+  return isEveryday ? flags.with(-1, `${flags.at(-1)},--no-lazy,--no-sparkplug`) : flags;
 }
 
 /** Returns the flags in a directory's `deno-flags`, if it has that file. It lets the bundle of an earlier build run with its own flags. */
