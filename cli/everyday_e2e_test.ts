@@ -2,11 +2,15 @@ import assert from "node:assert/strict";
 import { denoArgs } from "../tests/e2e/support/deno_args.ts";
 import { serveFakeApi } from "./testing/fake_api.ts";
 
-/** Makes the program report each of Node's modules that it loads. */
+/** Makes the program report each of Node's modules that it loads, and each global function that loads some. */
 const SPY = `const real = process;
 Object.defineProperty(globalThis, "process", {
   value: { env: real.env, getBuiltinModule: (id) => (console.error("loaded", id), real.getBuiltinModule(id)) },
-});`;
+});
+for (const name of ["setTimeout", "clearTimeout", "setInterval", "fetch"]) {
+  const value = globalThis[name];
+  Object.defineProperty(globalThis, name, { get: () => (console.error("used", name), value) });
+}`;
 
 Deno.test("the built ps, logs and exec load none of Node's modules", {
   ignore: !Deno.env.has("HYPERCORE_BUNDLE"),

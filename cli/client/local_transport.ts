@@ -15,6 +15,7 @@ import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost } from "../../runtime/lib/hosts.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
+import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Io } from "../io.ts";
 import { Http2Exchange } from "./http2_exchange.ts";
 
@@ -27,8 +28,6 @@ export interface LocalTransportOptions extends Pick<Io, "onConnect" | "startTime
   /** Returns the headers with the API token. It is called for each connection. */
   authorization(): Record<string, string>;
   onWarning(warning: string): Promise<void>;
-  /** {@linkcode PING_INTERVAL_MS} by default. */
-  pingIntervalMs?: number;
 }
 
 interface Call<Input extends DescMessage, Output extends DescMessage> {
@@ -72,18 +71,24 @@ async function* call<Input extends DescMessage, Output extends DescMessage>(
 ): AsyncGenerator<MessageShape<Output>> {
   const { method, signal, timeoutMs = 0 } = given;
   const { url, startTimer = ordinaryTimer } = options;
+  const ended = new AbortController();
+  const cancel = () => ended.abort(new Error("the call was canceled"));
   using undo = new DisposableStack();
   try {
-    const conn = await Deno.connect({ hostname: bareHost(url), port: Number(url.port || 80), signal });
-    const exchange = new Http2Exchange(conn);
-    const cancel = () => exchange.close(new Error("the call was canceled"));
-    undo.defer(() => exchange.close());
-    options.onConnect?.(cancel);
     signal?.throwIfAborted();
     signal?.addEventListener("abort", cancel);
     undo.defer(() => signal?.removeEventListener("abort", cancel));
-    if (timeoutMs > 0) exchange.onClose(startTimer(timeoutMs, () => exchange.close(timedOut())));
-    if (method.methodKind !== "unary") exchange.onClose(keepPinging(exchange, options));
+    if (timeoutMs > 0) undo.defer(startTimer(timeoutMs, () => ended.abort(timedOut())));
+    options.onConnect?.(cancel);
+    const address = { hostname: bareHost(url), port: Number(url.port || 80) };
+    const conn = await connectTcp({ ...address, signal: ended.signal });
+    const exchange = new Http2Exchange(conn);
+    // Clean up when the connection closes, also if the caller no longer reads the messages.
+    exchange.onClose(() => undo.dispose());
+    undo.defer(() => exchange.close());
+    ended.signal.addEventListener("abort", () => exchange.close(ended.signal.reason));
+    ended.signal.throwIfAborted();
+    if (method.methodKind !== "unary") undo.defer(keepPinging(exchange, options));
     conn.setNoDelay(true);
     exchange.start([...requestHeaders(given, url), ...Object.entries(options.authorization())]);
     sendAll(exchange, given).catch((error) => exchange.close(error));
@@ -186,12 +191,12 @@ class MessageSplitter {
 
 /** Fails the exchange if the agent hangs. Returns a function that stops the pings. */
 function keepPinging(exchange: Http2Exchange, options: LocalTransportOptions): () => void {
-  const { pingIntervalMs = PING_INTERVAL_MS, startTimer = ordinaryTimer } = options;
+  const { startTimer = ordinaryTimer } = options;
   const ping = () => {
-    if (exchange.ping()) stop = startTimer(pingIntervalMs, ping);
+    if (exchange.ping()) stop = startTimer(PING_INTERVAL_MS, ping);
     else exchange.close(new ConnectError("the agent has stopped responding", Code.Unavailable));
   };
-  let stop = startTimer(pingIntervalMs, ping);
+  let stop = startTimer(PING_INTERVAL_MS, ping);
   return () => stop();
 }
 

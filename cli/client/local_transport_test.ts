@@ -4,8 +4,8 @@ import { Code, ConnectError, createClient } from "@connectrpc/connect";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ExecStartFailureSchema, WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { sleep } from "../../runtime/lib/async.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
+import { InputQueue } from "../commands/workloads/session.ts";
 import { serveFakeApi } from "../testing/fake_api.ts";
 import { WINDOW_BYTES } from "./http2_exchange.ts";
 import { localTransport, type LocalTransportOptions } from "./local_transport.ts";
@@ -64,29 +64,43 @@ Deno.test("a call passes on headers, the timeout, warnings, and an error with de
   assert.equal(error.findDetails(ExecStartFailureSchema)[0].exitCode, 127);
 });
 
-Deno.test("a canceled stream ends on both sides, and a quiet one outlasts its pings", async () => {
+Deno.test("a stream outlasts its pings, and ends on both sides when it is canceled", async () => {
   const ended = Promise.withResolvers<void>();
   await using api = await serveFakeApi({
     workloads: {
-      async *exec(_requests, { signal }) {
-        await sleep(100, signal);
-        yield {};
-        await once(signal, "abort");
-        ended.resolve();
+      async *exec(requests, { signal }) {
+        void once(signal, "abort").then(() => ended.resolve());
+        for await (const _ of requests) yield {};
       },
     },
   });
+  let expire = () => {};
+  const startTimer = (_: number, action: () => void) => {
+    expire = action;
+    return () => {};
+  };
+  const { workloads } = clients(api.address, { startTimer });
   const canceled = new AbortController();
-  const { workloads } = clients(api.address, { pingIntervalMs: 25 });
-  await assert.rejects(async () => {
-    for await (const _ of workloads.exec(stdinOf([]), { signal: canceled.signal })) canceled.abort();
-  }, { code: Code.Canceled });
+  const input = new InputQueue<object>();
+  const responses = workloads.exec(input, { signal: canceled.signal })[Symbol.asyncIterator]();
+  for (let round = 0; round < 3; round++) {
+    // The agent responds to the previous ping before it responds to this message.
+    await input.push({});
+    await responses.next();
+    expire();
+  }
+  canceled.abort();
+  await assert.rejects(responses.next(), { code: Code.Canceled });
   await ended.promise;
 });
 
 Deno.test("a hung agent fails a call by its timeout, and a stream by a ping", async () => {
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const { cluster, workloads } = clients(`127.0.0.1:${listener.addr.port}`, { pingIntervalMs: 1 });
-  await assert.rejects(cluster.list({}, { timeoutMs: 1 }), { code: Code.DeadlineExceeded });
+  const startTimer = (_: number, action: () => void) => {
+    const timer = setTimeout(action);
+    return () => clearTimeout(timer);
+  };
+  const { cluster, workloads } = clients(`127.0.0.1:${listener.addr.port}`, { startTimer });
+  await assert.rejects(cluster.list({}, { timeoutMs: 60_000 }), { code: Code.DeadlineExceeded });
   await assert.rejects(Array.fromAsync(workloads.exec(stdinOf([]))), { code: Code.Unavailable });
 });

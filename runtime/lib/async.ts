@@ -50,7 +50,8 @@ export class AbortScope implements Disposable {
 
   /** Stops listening to the source signals, and cancels the timeout. */
   [Symbol.dispose](): void {
-    clearTimeout(this.#timer);
+    // The first use of `clearTimeout` loads Node's modules, which short commands avoid.
+    if (this.#timer !== undefined) clearTimeout(this.#timer);
     for (const source of this.#sources) source.removeEventListener("abort", this.#abort);
   }
 
