@@ -55,6 +55,8 @@ export const OF_HOME_NODES = {
   "the home fails after a planned reboot, and is rebooted during its wait": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 4,
+    // At both shutdowns, the home node ends up as a mirror that `min_copies` needs, whose loss ends the database.
+    withoutSpareCopy: { maxWaitMs: FAILOVER_MS, maxStarts: 6 },
     keepsUnsynced: true,
     async story(world, { holder, third }) {
       await makeHome(world, holder);
