@@ -72,6 +72,7 @@ export interface NodeOptions {
     | "resetClients"
     | "resetConnections"
     | "setClusterNetworks"
+    | "redirectQueries"
     | "setPeerSubnets"
     | "setPrivateNetworks"
     | "virtualNetwork"
@@ -172,6 +173,7 @@ export async function startNode(
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
   const discovery = later.opened.discovery = await openPrivateNetworks(node, { ...machine, manager });
+  await networks.redirectQueries(); // The proxy's name server listens from here on.
   resumeTrust(node, { localTrust, proofs, manager, later });
 
   // 2. Open the membership, the replicated records with the state stored in them, and gossip.
