@@ -3,8 +3,10 @@ import { runCommand } from "../../runtime/lib/command.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
-/** The build from which nodes must be able to upgrade: one with the formats of 0.4.0. After each release, name that release. */
-export const EARLIER_BUILD = "e5fe1d6edfb69711756c69046918e39a1e4a0a9f";
+/** The commit of release 0.4.0. */
+export const RELEASE_0_4_0 = "c2491d438db6322a201b30a96aac6701e917ab3d";
+/** The build from which nodes must be able to upgrade. After each release, name that release. */
+export const EARLIER_BUILD = RELEASE_0_4_0;
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */

@@ -38,6 +38,16 @@ export class Visitor {
     await until("the site confirms writes", () => this.#confirmed.length >= wanted);
   }
 
+  /** Runs `work`, and returns the ids of the writes that the site did not confirm meanwhile. */
+  async failuresDuring(work: () => Promise<unknown>): Promise<number[]> {
+    await this.isServed();
+    const first = this.#confirmed.at(-1)!;
+    await work();
+    await this.isServed();
+    const ids = Array.from({ length: this.#confirmed.at(-1)! - first }, (_, index) => first + index);
+    return ids.filter((id) => !this.#confirmed.includes(id));
+  }
+
   /** Asserts that the site has each row and each upload that it has confirmed. */
   async findsAll(): Promise<void> {
     const confirmed = [...this.#confirmed];

@@ -6,7 +6,7 @@ import { runCommand } from "../../../runtime/lib/command.ts";
 import { removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import { invocation } from "../../e2e/support/deno_args.ts";
 import type { LiveAgent, Outcome } from "../../e2e/support/live_agent.ts";
-import { LiveCluster } from "../../e2e/support/live_cluster.ts";
+import { LiveCluster, type LiveClusterOptions } from "../../e2e/support/live_cluster.ts";
 import { type SshMachine, sshMachine } from "../../e2e/support/ssh_machine.ts";
 import { TestLan } from "../../support/lan.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
@@ -50,23 +50,30 @@ export class InstalledNodes implements AsyncDisposable {
   readonly #machines: SshMachine[] = [];
   #owned?: AsyncDisposableStack;
 
-  private constructor(readonly cluster: LiveCluster, private readonly dir: string) {}
+  private constructor(
+    readonly cluster: LiveCluster,
+    private readonly dir: string,
+    private readonly laptopBundle: string,
+  ) {}
 
-  /** Starts the nodes with version 1.0.0. */
-  static async start(): Promise<InstalledNodes> {
+  /** Starts the nodes with the release `first`, which the laptop has too. That is the working tree as version 1.0.0 by default. */
+  static async start(options: InstalledNodesOptions = {}): Promise<InstalledNodes> {
+    const { first: { version, bundle } = { version: "1.0.0" }, flagsOf } = options;
     await using stack = new AsyncDisposableStack();
     const dir = stack.adopt(await makeStateDir("hc-upgrade-"), removeAll);
     await sh(
-      `HYPERCORE_BUILD=bundle tools/build.sh ${dir}/bundle; mkdir ${dir}/package
+      `mkdir ${dir}/package
       touch ${dir}/package/components.txt ${dir}/package/hypercore-linux-${CPU}
       SOURCE_DATE_EPOCH=1 ${Deno.execPath()} run -A --no-check tools/release/package.ts ${CPU} ${dir}/package
       dpkg-deb --raw-extract ${dir}/package/*.deb ${dir}/package/files`,
     );
-    const first = await release(dir, { name: "first", version: "1.0.0" });
+    const first = await release(dir, { name: "first", version, bundle });
+    const firstBundle = `${dir}/${version}`;
     const cluster = stack.use(
-      await LiveCluster.start(3, { spareHosts: 1, bundle: `${dir}/1.0.0`, isUrgent: true }),
+      await LiveCluster.start(3, { spareHosts: 1, bundle: firstBundle, isUrgent: true, flagsOf }),
     );
-    const nodes = new InstalledNodes(cluster, dir), ended = new AbortController();
+    const nodes = new InstalledNodes(cluster, dir, firstBundle);
+    const ended = new AbortController();
     for (const index of cluster.agents.keys()) await nodes.#install(index, first);
     const serving = Promise.all(cluster.agents.map((_, index) => nodes.#serveRestarts(index, ended.signal)));
     stack.defer(async () => {
@@ -90,7 +97,7 @@ export class InstalledNodes implements AsyncDisposable {
   /** Starts the command line on the laptop, with the API of n1 over ssh. */
   startOnLaptop(args: readonly string[]): Deno.ChildProcess {
     const api = ["--api", `ssh://root@${TestLan.address(0)}`];
-    return this.cluster.lan.hosts[3].spawn(...invocation([...args, ...api], [], `${this.dir}/1.0.0`), {
+    return this.cluster.lan.hosts[3].spawn(...invocation([...args, ...api], [], this.laptopBundle), {
       env: this.env,
       stdin: "null",
       stdout: "piped",
@@ -154,10 +161,16 @@ export class InstalledNodes implements AsyncDisposable {
   }
 }
 
+export interface InstalledNodesOptions extends Pick<LiveClusterOptions, "flagsOf"> {
+  first?: Pick<ReleaseOptions, "version" | "bundle">;
+}
+
 export interface ReleaseOptions {
   /** Name of the folder. */
   name: string;
   version: string;
+  /** Directory with a bundle that has this version. By default, the working tree is built and given the version. */
+  bundle?: string;
   /** What is wrong with the agent of the executable, and with that of the package: it ends at once, or takes no workloads. */
   executable?: Fault;
   package?: Fault;
@@ -181,7 +194,9 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
   await Deno.mkdir(directory);
   await write(`${directory}/hypercore-linux-${CPU}`, options.executable);
   await write(`${files}/usr/bin/hypercore`, options.package);
+  if (options.bundle !== undefined) await sh(`[ -e ${bundle} ] || cp -rL ${options.bundle} ${bundle}`);
   await sh(`if [ ! -e ${bundle} ]; then
+      [ -e ${dir}/bundle ] || HYPERCORE_BUILD=bundle tools/build.sh ${dir}/bundle
       cp -r ${dir}/bundle ${bundle}
       echo '{ "version": "${version}", "commit": "test", "build": "bundled" }' >${bundle}/build.json
       echo '// ${version}' >>${bundle}/proxy.js
