@@ -24,7 +24,7 @@ const failoverWith = (copies: number) => `failover with ${copies} copies, s`;
 
 /**
  * Measures the outages of PostgreSQL under pgbench, and the cost of copies: with 512 MiB and 20,000 files, beside 0.2.0, and once with
- * eight times as much. Then takes a project from Docker through a failover, a resync, a backup and a restore, with 60 MiB and with
+ * eight times as much. Then takes a project from Docker through a failover, a resync, a backup and a restore, with 70 MiB and with
  * 10 GiB in 200,000 files. $SYSTEMS selects among `earlier`, `small`, `large`, `tiny-project` and `project`. Needs about 60 GiB of disk.
  * Returns Markdown.
  */

@@ -9,7 +9,8 @@ export const STEP_MS = 3_600_000;
 /** One unit of data is about 51 MiB: uploaded files, rows of random text, and a quarter of a scale factor of pgbench. */
 const UNIT = { files: 1_000, fileBytes: 26_844, rows: 20_000, rowCharacters: 1_000 };
 
-const FILE_DIGEST = "find . -type f -print0 | sort --zero-terminated | xargs -0 md5sum | md5sum";
+const FILE_DIGEST =
+  "find . -type f -print0 | xargs -0 --max-procs=6 --max-args=1000 md5sum | sort --key=2 | md5sum";
 const ROW_DIGEST = "select count(*), sum(hashtextextended(id || body, 0)) from documents";
 /** Each transaction of pgbench adds the same amount to these four sums. */
 const IS_BALANCED = `select count(distinct total) = 1 from (

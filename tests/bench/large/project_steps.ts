@@ -65,10 +65,10 @@ export class ProjectSteps {
     await this.#verify();
   }
 
+  /** The check after the restore is the check of this backup. */
   async backUp(): Promise<void> {
     this.#probeIdsBeforeBackup = [...this.#probeIds];
     await this.#command("backup", ["backup", "site"]);
-    await this.#verify();
   }
 
   /** First adds data, which the restore must remove. */
