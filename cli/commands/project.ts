@@ -5,8 +5,10 @@
  */
 
 import { resolve } from "node:path";
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { connectApi } from "../client/mod.ts";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { type NameUses, usesOfName } from "../../agent/scheduling/forwarding/name_uses.ts";
+import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
+import { type Api, connectApi } from "../client/mod.ts";
 import { defaultFiles } from "../compose/model/default_files.ts";
 import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
 import { UsageError } from "../exit.ts";
@@ -157,16 +159,24 @@ async function resolveService(
   if (service === undefined) return undefined;
   const full = `${name}/${service}${slot}`;
   const api = connectApi(options, io);
-  const { states } = await api.client(ClusterService).list({}).catch(api.failure(`Cannot find "${text}"`));
-  const workloads = states.flatMap(({ workloads }) => workloads);
-  const isDeployed = (name: string) =>
-    workloads.some(({ sourceRequest }) => sourceRequest?.replica?.application === name);
-  const namesake = workloads.find(({ sourceRequest }) => sourceRequest?.name === text);
+  const { workloadId, isApplication } = await findName(api, text).catch(api.failure(`Cannot find "${text}"`));
   // If a service has the same name as the project's application, the name means the service. The application
   // can be selected by giving no name.
-  if (namesake === undefined && (text === name || !isDeployed(text))) return full;
-  const [kind, other] = namesake === undefined ? ["application", `${text}/`] : ["workload", namesake.id];
+  if (workloadId === "" && (text === name || !isApplication)) return full;
+  const [kind, other] = workloadId === "" ? ["application", `${text}/`] : ["workload", workloadId];
   throw ambiguity(text, { service: full, [kind]: other });
+}
+
+/** Asks the agent what a name refers to. An agent of 0.4.0 lacks that call, and lists all workloads instead. */
+async function findName(api: Api, name: string): Promise<NameUses> {
+  try {
+    return await api.client(NameService).find({ name });
+  } catch (error) {
+    if (ConnectError.from(error).code !== Code.Unimplemented) throw error;
+    // Imported here, because decoding this file's descriptor would delay every `logs`.
+    const { ClusterService } = await import("../../proto/gen/cluster/services/api/cluster_pb.ts");
+    return usesOfName(name, await api.client(ClusterService).list({}));
+  }
 }
 
 /**

@@ -14,6 +14,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -44,6 +45,7 @@ const READ = words(`
   ImageService/ListImages
   LossService/Check LossService/GetOutage LossService/GetRebootState LossService/ListFindings LossService/ListForecasts
   MirrorService/GetDefault
+  NameService/Find
   NodeService/Info
   OffsiteService/Status
   PolicyService/Explain PolicyService/Get
@@ -113,6 +115,7 @@ interface Clients extends Disposable {
   files: Client<typeof FileService>;
   logs: Client<typeof LogService>;
   loss: Client<typeof LossService>;
+  names: Client<typeof NameService>;
   tokens: Client<typeof TokenService>;
   volumes: Client<typeof VolumeService>;
 }
@@ -138,6 +141,7 @@ function clientsOf(node: TestNode, token: string): Clients {
     files: createClient(FileService, transport),
     logs: createClient(LogService, transport),
     loss: createClient(LossService, transport),
+    names: createClient(NameService, transport),
     tokens: createClient(TokenService, transport),
     volumes: createClient(VolumeService, transport),
     [Symbol.dispose]: () => sessionManager.abort(),
@@ -225,6 +229,9 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     using bob = clientsOf(n2, tokens.operate);
     await until("n2 knows both", async () => (await listed(bob)).length === 2);
     assert.deepEqual(await listed(ci), [web.id]);
+    const found = async ({ names }: Clients, name: string) => (await names.find({ name })).workloadId;
+    assert.equal(await found(bob, "blog"), blog.id);
+    assert.deepEqual([await found(ci, "blog"), await found(ci, "shop-web")], ["", web.id]);
     const measured = async ({ stats }: Clients, ...ids: string[]) =>
       (await stats.read({ ids })).workloads.map(({ id, node, pids }) => `${id} ${node} ${pids}`).sort();
     assert.deepEqual(await measured(bob), [`${blog.id} n1 1`, `${web.id} n1 1`].sort());

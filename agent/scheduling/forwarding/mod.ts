@@ -20,6 +20,7 @@ import {
   WriteFilesRequestSchema,
   WriteFilesStartSchema,
 } from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import { FindNameRequestSchema, NameService } from "../../../proto/gen/hypercore/v1/name_pb.ts";
 import { ReadStatsRequestSchema, StatsService } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TerminalInputSchema, TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
 import {
@@ -50,7 +51,7 @@ import { type AccessRule, type ClientApi, clientApi, peerApi, type Recorded } fr
 import type { Audit } from "../../rpc/audit_entry.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { clientName, principalOf } from "../../rpc/principal.ts";
+import { clientName, principalOf, scopeOf } from "../../rpc/principal.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { ScheduleStates } from "../cron/schedule_states.ts";
@@ -60,6 +61,7 @@ import { awakeFiles } from "./awake_files.ts";
 import { ClusterCalls, LocalCalls } from "./cluster_calls.ts";
 import { clusterFiles, fileCopies, localFiles } from "./file_service.ts";
 import { LogSearch } from "./log_search.ts";
+import { usesOfName } from "./name_uses.ts";
 import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
 import { SingleFiles } from "./single_files.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
@@ -195,6 +197,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     answers,
     clientApis: [
       clusterApi(calls),
+      nameApi(calls),
       workloadApi(forwarded),
       terminalApi(terminalService(forwarded.exec)),
       fileApi(clusterFiles({ local: files, view, network })),
@@ -260,6 +263,19 @@ function clusterApi(calls: ClusterCalls): ClientApi {
       rules(VmStopRequestSchema, { id: ownWorkload, ...all("free", "graceMs removeVolumes") }),
       rules(VmLogsRequestSchema, { id: ownWorkload, tail: "free" }),
     ],
+  });
+}
+
+function nameApi(calls: ClusterCalls): ClientApi {
+  return clientApi(NameService, {
+    methods: {
+      find({ name }, context) {
+        const listed = calls.list();
+        return usesOfName(name, scopeOf(context)?.list(listed) ?? listed);
+      },
+    },
+    access: { find: { role: "read", scope: "any" } },
+    fields: [rules(FindNameRequestSchema, { name: "free" })],
   });
 }
 
