@@ -1,5 +1,9 @@
 import { isSystemPath, isWithin } from "./names.ts";
 
+const MOUNT_TABLE = "/proc/self/mountinfo";
+/** Prefix of the file system type of a managed directory's placeholder. */
+const FAILING_TYPE = "fuse.cover_";
+
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
 export interface HostMount {
   id: string;
@@ -25,7 +29,7 @@ export interface HostMount {
 
 /** Returns the mounts of this process. */
 export function readMountTable(): HostMount[] {
-  return parseMountTable(Deno.readTextFileSync("/proc/self/mountinfo"));
+  return parseMountTable(Deno.readTextFileSync(MOUNT_TABLE));
 }
 
 /** Returns the mounts in the text of a process's `mountinfo`. */
@@ -68,7 +72,7 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
  * this type.
  */
 export function isFailingMount({ type, superOptions }: HostMount): boolean {
-  return type.startsWith("fuse.cover_") && superOptions.includes("user_id=0");
+  return type.startsWith(FAILING_TYPE) && superOptions.includes("user_id=0");
 }
 
 /**
@@ -125,13 +129,19 @@ export interface ManagedMount {
  * Returns the managed directories in a mount table, except for any that a later mount hides. Does not access
  * the directories.
  */
-export function managedMounts(table = readMountTable()): ManagedMount[] {
+export function managedMounts(table = readTableIfManaged()): ManagedMount[] {
   return table.filter(isFailingMount).map((failing) => ({
     path: failing.path,
     application: failing.source.replace("hypercore:", ""),
     failing,
     live: table.find((each) => each.parentId === failing.id && mayBeLive(each)),
   })).filter(({ failing, live = failing }) => !isHidden(live, table));
+}
+
+/** Like {@linkcode readMountTable}, but skips the parsing and returns no mounts if none is a placeholder. */
+function readTableIfManaged(): HostMount[] {
+  const text = Deno.readTextFileSync(MOUNT_TABLE);
+  return text.includes(FAILING_TYPE) ? parseMountTable(text) : [];
 }
 
 /**
