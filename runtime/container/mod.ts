@@ -418,12 +418,15 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
-    const { record } = await this.#find("exec in", id);
-    const task = await findTask(this.#context, id, options.signal);
+    const [{ container, record }, task] = await Promise.all([
+      this.#find("exec in", id),
+      findTask(this.#context, id, options.signal),
+    ]);
     if (task === undefined || !isAlive(task) || (record.vm && this.#context.vms.isSuspended(id))) {
       throw new RuntimeError("precondition", `Cannot exec in container "${id}": it is not running`);
     }
-    return await this.#context.io.exec(id, options, record.vm ? this.#context.vms.execRelay(id) : undefined);
+    const relay = record.vm ? this.#context.vms.execRelay(id) : undefined;
+    return await this.#context.io.exec(id, options, { relay, container });
   }
 
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {

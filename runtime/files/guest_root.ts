@@ -35,7 +35,7 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
     io.exec(
       id,
       { ...options, args: [`${GUEST_TOOLS}/sh`, "-c", ...args], endsGroup: true },
-      vms.execRelay(id, AS_ROOT),
+      { relay: vms.execRelay(id, AS_ROOT) },
     );
   return {
     async stat(path) {

@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { isProcessOf, ownGroupOf } from "../container/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
@@ -58,7 +59,14 @@ export interface ExecRelay {
   release(execId: string): Promise<void>;
 }
 
-export interface ExecContext {
+/** What the caller knows about the container in which an exec process starts. */
+export interface ExecTarget {
+  relay?: ExecRelay;
+  /** The container as containerd stores it. If absent, it is fetched. */
+  container?: Container;
+}
+
+export interface ExecContext extends ExecTarget {
   client: ContainerdClient;
   log: Log;
   /**
@@ -67,7 +75,6 @@ export interface ExecContext {
    */
   directory: string;
   execId: string;
-  relay?: ExecRelay;
   /**
    * Lock that serializes the starts of exec processes per container. Concurrent starts cause two problems.
    * The shim of containerd 1.6 can block for about 15 s when other processes exit. And dropbear, the SSH
@@ -89,7 +96,10 @@ export async function startExec(
 ): Promise<ExecSession> {
   const { client, execId, directory, relay } = context;
   const tty = options.tty ?? false;
-  const base = await processOf(client, id, options.signal);
+  const { container } = context.container
+    ? context
+    : await client.containers.get({ id }, { signal: options.signal });
+  const base = processOf(container!);
   const user = options.user ? await context.resolveUser(id, options.user, options.signal) : undefined;
   const wanted = execProcessSpec(base, options, user);
   options.signal?.throwIfAborted();
@@ -242,10 +252,9 @@ async function abandon(process: TaskProcess, log: Log): Promise<void> {
 }
 
 /** Returns the process section of a container's spec. */
-async function processOf(client: ContainerdClient, id: string, signal?: AbortSignal): Promise<ProcessSpec> {
-  const { container } = await client.containers.get({ id }, { signal });
+function processOf({ id, spec: encoded }: Container): ProcessSpec {
   try {
-    const spec = JSON.parse(new TextDecoder().decode(container!.spec!.value)) as { process?: ProcessSpec };
+    const spec = JSON.parse(new TextDecoder().decode(encoded!.value)) as { process?: ProcessSpec };
     return spec.process ?? {};
   } catch (error) {
     throw new RuntimeError("failed", `Cannot exec in "${id}": its spec cannot be read`, { cause: error });

@@ -5,8 +5,8 @@ import { KeyedLock } from "../lib/locks.ts";
 import {
   CHECK_PREFIX,
   type ExecContext,
-  type ExecRelay,
   type ExecSession,
+  type ExecTarget,
   GROUP_PREFIX,
   resumeShell,
   shellKey,
@@ -71,7 +71,7 @@ export class Execs implements AsyncDisposable {
   }
 
   /** Starts an exec process; see `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
-  async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ExecSession> {
+  async exec(id: string, options: ExecOptions, target?: ExecTarget): Promise<ExecSession> {
     const { root, maxExecs = MAX_EXECS } = this.#options;
     const { healthCheck, signal } = options;
     if (!healthCheck && this.count >= maxExecs) {
@@ -93,7 +93,7 @@ export class Execs implements AsyncDisposable {
       ...this.#options,
       directory: `${root}/${id}/${execId}`,
       execId,
-      relay,
+      ...target,
       starts: this.#starts,
     };
     this.#open.set(execId, { id, options });

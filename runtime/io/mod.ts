@@ -20,7 +20,7 @@ import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
-import type { ExecRelay } from "./exec.ts";
+import type { ExecTarget } from "./exec.ts";
 import { Execs } from "./execs.ts";
 import { FifoWriter, makeFifo } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
@@ -237,9 +237,9 @@ export class ContainerIo implements AsyncDisposable {
   /**
    * Starts a process in a container; see `ContainerEngine.exec`. Aborting `options.signal` kills the process.
    */
-  async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ProcessSession> {
+  async exec(id: string, options: ExecOptions, target?: ExecTarget): Promise<ProcessSession> {
     if (!this.#execs) throw new Error("ContainerIo is not started");
-    return await this.#execs.exec(checkedId(id), options, relay);
+    return await this.#execs.exec(checkedId(id), options, target);
   }
 
   /** Runs `work` while no exec process is starting in the container; see {@linkcode Execs.betweenStarts}. */

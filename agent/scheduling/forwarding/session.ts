@@ -20,7 +20,7 @@ const MAX_WINDOW = 10_000;
 
 /**
  * Forwards the client's messages to a process. Yields the process's output, and returns its exit code, or undefined if the
- * client detached. An abort or an early return disposes of the session.
+ * client detached. An abort disposes of the session at once. In all cases, the caller must dispose of it too.
  */
 export async function* bridge(
   session: ProcessSession,
@@ -53,7 +53,6 @@ export async function* bridge(
     throw error;
   } finally {
     signal.removeEventListener("abort", leave);
-    await session[Symbol.asyncDispose]();
   }
 }
 

@@ -186,6 +186,7 @@ export class WorkloadApi {
       for (; !next.done; next = await output.next()) {
         yield { response: { case: next.value.stream, value: next.value.data as Uint8Array<ArrayBuffer> } };
       }
+      // The process has exited and its output is sent, so the client need not wait until containerd has deleted it.
       if (next.value !== undefined) yield { response: { case: "exitCode" as const, value: next.value } };
     } finally {
       await output.return(0);
@@ -230,6 +231,8 @@ export class WorkloadApi {
         const kind = next.value.stream === "stderr" ? "errorOutput" as const : "output" as const;
         yield { response: { case: kind, value: next.value.data as Uint8Array<ArrayBuffer> } };
       }
+      // Release the container's streams first, because the client may remove the container next.
+      await session[Symbol.asyncDispose]();
       if (next.value !== undefined) yield { response: { case: "exitCode" as const, value: next.value } };
     } finally {
       await output.return(0);

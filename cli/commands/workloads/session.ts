@@ -81,11 +81,18 @@ export async function runSession(options: SessionOptions): Promise<SessionEnd> {
       undo.push(io.onSignal("SIGINT", go), io.onSignal("SIGTERM", go));
     }
     const scanner = new DetachScanner(raw ? options.detachKeys : []);
-    const pumping = options.stdin ? pumpStdin(io, input, scanner, detach, ended.signal) : Promise.resolve();
+    const pump = async () => {
+      // Deno compiles its streams when standard input is first used. Let the agent start the process meanwhile.
+      // A raw terminal is read at once, so that the detach keys work even if the agent does not respond.
+      if (!raw) await input.untilRead();
+      await pumpStdin(io, input, scanner, detach, ended.signal);
+    };
+    const pumping = options.stdin ? pump() : Promise.resolve();
     const connected = options.connect(input, ended.signal);
     // Wait for the session's exit code, but throw as soon as reading standard input fails.
     const code = await Promise.race([connected, pumping.then(() => connected)]);
     ended.abort();
+    input.close();
     await pumping;
     if (code !== undefined) return { type: "exited", code };
     if (end !== undefined) return end;
@@ -112,6 +119,7 @@ async function pumpStdin(
   detach: () => Promise<void>,
   signal: AbortSignal,
 ): Promise<void> {
+  if (signal.aborted) return;
   const reader = io.stdin().getReader();
   const stop = () => void reader.cancel().catch(() => {}); // The session has ended, so errors of the input do not matter.
   signal.addEventListener("abort", stop, { once: true });
@@ -139,6 +147,7 @@ export class InputQueue<T> implements AsyncIterable<T> {
   readonly #items: T[] = [];
   /** Pending urgent messages by kind. At most one message of each kind is pending: a new one replaces it. */
   readonly #urgent = new Map<string, T>();
+  readonly #read = Promise.withResolvers<void>();
   #closed = false;
   #wakeReader: () => void = () => {};
   #wakeWriters: (() => void)[] = [];
@@ -166,14 +175,21 @@ export class InputQueue<T> implements AsyncIterable<T> {
     return isRepeated;
   }
 
+  /** Resolves when the consumer first asks for an item, or the queue is closed. */
+  untilRead(): Promise<void> {
+    return this.#read.promise;
+  }
+
   /** Closes the queue: new items are refused, queued ones are still delivered. */
   close(): void {
     this.#closed = true;
+    this.#read.resolve();
     this.#wakeReader();
     this.#releaseWriters();
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<T> {
+    this.#read.resolve();
     while (true) {
       const [urgent] = this.#urgent;
       if (urgent !== undefined) {
