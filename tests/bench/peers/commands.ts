@@ -70,12 +70,19 @@ export async function composeCommands(owned: AsyncDisposableStack): Promise<Comp
     await Deno.remove(cache, { recursive: true });
     return ms;
   };
+  const bareExec = async () => {
+    const id = (await agent.ok("ps", "-q", `${PROJECT.name}/a`)).trim();
+    const words = ["runc", "--root", `${agent.stateDir}/runtimes/${agent.namespace}`, "exec", id, "true"];
+    await delay(SETTLE_MS);
+    return await durationMs(agent.host, { words, env: {}, cwd });
+  };
   return [
     row(`\`${UP}\``, (project) => project.cycles(0), 0.9),
     row("`down`", (project) => project.cycles(1), 1.1),
     row("control of `down`: nothing to remove", (project) => project.cycles(2)),
     ...Object.entries(WHILE_UP).map(([command, target]) => row(`\`${command}\``, whileUp(command), target)),
     row("control of `up`: nothing to change", whileUp(UP)),
+    { ...row("control of `exec`: a bare `runc exec`", whileUp("exec -T a true")), own: bareExec },
     ...denoControls,
     besidePs("`ps` as the first run of a new executable", firstRun),
   ];
