@@ -9,13 +9,21 @@ import type { Command } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { runCommandLine } from "./command_line.ts";
+import { addUp } from "./commands/apps/mod.ts";
 import { programWith } from "./commands/program.ts";
 import { showingPaths } from "./commands/shown_paths.ts";
-import { FREQUENT_COMMANDS } from "./commands/workloads/mod.ts";
+import { EVERYDAY_COMMANDS } from "./commands/workloads/everyday.ts";
+import { addRun } from "./commands/workloads/mod.ts";
 import type { Finish } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { settingNamesOf } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
+
+/**
+ * The frequently used commands, by name. Each function adds one command, so that it can start without
+ * building the whole command tree.
+ */
+export const FREQUENT_COMMANDS = new Map([...EVERYDAY_COMMANDS, ["run", addRun], ["up", addUp]]);
 
 /** Runs the command line of this process. Returns the exit code. */
 export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { runCli } from "../testing/run_cli.ts";
 import { EVERYDAY_COMMANDS } from "./workloads/everyday.ts";
-import { FREQUENT_COMMANDS } from "./workloads/mod.ts";
+import { FREQUENT_COMMANDS } from "../mod.ts";
 
 Deno.test("a frequent command is the same alone and in the whole tree", async () => {
   for (const name of FREQUENT_COMMANDS.keys()) {

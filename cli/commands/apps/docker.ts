@@ -14,10 +14,11 @@ export function loadMigration() {
 }
 
 /**
- * Imports the code for migrations from and to Docker. Returns undefined if the user's PATH has no `docker`.
+ * Imports only the checks that `up` and `run` make on a machine with Docker, because loading the whole migration
+ * would slow down each of these commands. Returns undefined if the user's PATH has no `docker`.
  */
-export async function loadMigrationIfDockerIsInstalled(io: Io) {
-  return hasDockerCommand(io) ? await loadMigration() : undefined;
+export async function loadChecksIfDockerIsInstalled(io: Io) {
+  return hasDockerCommand(io) ? await import("../migration/coexistence/mod.ts") : undefined;
 }
 
 /** Loads the code that rolls back or completes an interrupted migration. */

@@ -44,8 +44,8 @@ import { progressOption } from "../../options/display.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseCopies } from "../../parse/mounts.ts";
 
-/** Adds the commands for applications. */
-export function addAppCommands(program: Command, io: Io, finish: Finish): void {
+/** Adds the command `up`. */
+export function addUp(program: Command, io: Io, finish: Finish): void {
   deployCommand(program, "up").description(
     "start or update the services of a Compose file, like docker compose up -d",
   )
@@ -81,6 +81,11 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         ),
       );
     });
+}
+
+/** Adds the commands for applications. */
+export function addAppCommands(program: Command, io: Io, finish: Finish): void {
+  addUp(program, io, finish);
   deployCommand(program, "deploy").description(
     "like up, but also rebuild the images, and remove services that are no longer in the Compose files",
   )

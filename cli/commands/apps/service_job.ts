@@ -17,11 +17,10 @@ import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
-import { up } from "./up.ts";
 import { buildsOf, readProject, selectServices } from "./project/read_project.ts";
 import type { DeployOptions, Mounting } from "./deployment/deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
-import { loadMigrationIfDockerIsInstalled } from "./docker.ts";
+import { loadChecksIfDockerIsInstalled } from "./docker.ts";
 import { isRootOnNode } from "./deployment/root.ts";
 import { rejectVolumesLeftInDocker } from "./mounts/left_in_docker.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
@@ -78,14 +77,14 @@ export async function startServiceJob(
   const command = { project: read, known, services: [name], options, action, api, io };
   await mountExternalShares({
     ...command,
-    dockerShares: (await loadMigrationIfDockerIsInstalled(io))?.dockerShares,
+    dockerShares: (await loadChecksIfDockerIsInstalled(io))?.dockerShares,
   });
   const kind = chooseKind(command);
   const project = withJob(read, { name, flags, isInPlace: kind.isInPlace });
   const { application } = project;
   const mounting = { ...command, ...kind, project };
   if (isRootOnNode(command)) {
-    await (await loadMigrationIfDockerIsInstalled(io))?.refuseDockerWriters(application.services, mounting);
+    await (await loadChecksIfDockerIsInstalled(io))?.refuseDockerWriters(application.services, mounting);
   }
   await rejectVolumesLeftInDocker(selectServices(application, [name]), mounting);
   checkChoices(application.services, options);
@@ -221,9 +220,10 @@ async function provide(
   const missing = [name, ...dependencies].filter((each) =>
     !present.some((other) => other.name === each && (each === name || other.replicas > 0))
   );
+  // Load the code for deployments only if it is needed. Usually, all services are running already.
   const code = missing.length === 0
     ? exitCode.ok
-    : await up(missing, { ...options, loaded: { project, services: missing } }, io);
+    : await (await import("./up.ts")).up(missing, { ...options, loaded: { project, services: missing } }, io);
   const services = present.filter(({ name, ready, replicas }) =>
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);

@@ -6,7 +6,7 @@
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
-import { loadMigration, loadMigrationIfDockerIsInstalled, loadRecovery } from "./docker.ts";
+import { loadChecksIfDockerIsInstalled, loadMigration, loadRecovery } from "./docker.ts";
 import { CommandJournal } from "./journal/mod.ts";
 import { deploy, dryRun, follow } from "./steps/deploy.ts";
 import { Execution } from "./steps/execution.ts";
@@ -28,10 +28,10 @@ export async function up(
   loaded ??= await loadProject(given, options, io);
   await using journal = new CommandJournal({ ...loaded, options, io, loadRecovery });
   try {
-    const migration = await loadMigrationIfDockerIsInstalled(io);
-    const dockerShares = migration?.dockerShares;
+    const checks = await loadChecksIfDockerIsInstalled(io);
+    const dockerShares = checks?.dockerShares;
     const deployment = await deploymentOf(loaded, { options, journal, dockerShares, io: journal.output.io });
-    const docker = await migration?.inspectDocker(deployment);
+    const docker = await checks?.inspectDocker(deployment);
 
     // Steps 2 and 3 of a deployment: plan it, and ask the user for confirmation. Neither step changes the
     // application.

@@ -1,7 +1,7 @@
 /**
  * Migrates Compose projects from Docker into the cluster and back, and keeps Docker and the cluster from
  * running the same project. The migration calls the steps of `up` in ../apps/steps/. In the other direction,
- * only ../apps/docker.ts loads this file.
+ * only ../apps/docker.ts loads this file and coexistence/mod.ts.
  *
  * - from_docker/: `up --from-docker`. Start with from_docker/migrate.ts.
  * - to_docker/: `down --to-docker`.
@@ -13,8 +13,5 @@
  * See docs/explanations/compose.md.
  */
 
-export { inspectDocker } from "./coexistence/mod.ts";
-export { dockerShares } from "./docker/shares.ts";
-export { refuseDockerWriters } from "./coexistence/writers.ts";
 export { migrateFromDocker } from "./from_docker/migrate.ts";
 export { recovery } from "./recovery.ts";

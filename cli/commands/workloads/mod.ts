@@ -18,14 +18,8 @@ import {
 import { parseInteger, parseTtl } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup.ts";
-import { addExec, addList, addLogs, EVERYDAY_COMMANDS, MAX_TAIL } from "./everyday.ts";
+import { addExec, addList, addLogs, MAX_TAIL } from "./everyday.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
-
-/**
- * The frequently used commands, by name. Each function adds one command, so that it can start without
- * building the whole command tree.
- */
-export const FREQUENT_COMMANDS = new Map([...EVERYDAY_COMMANDS, ["run", addRun]]);
 
 /**
  * Adds the commands `spawn`, `list` and `logs` to `parent`, which is the top level or, as in the upstream Go
@@ -135,7 +129,8 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
   addExec(program, io, finish);
 }
 
-function addRun(parent: Command, io: Io, finish: Finish): void {
+/** Adds the command `run`. */
+export function addRun(parent: Command, io: Io, finish: Finish): void {
   const run = parent.command("run").description("run a one-off command in a new container");
   const readRunOptions = addRunOptions(run);
   addClientOptions(run).passThroughOptions()

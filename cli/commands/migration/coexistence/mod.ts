@@ -13,6 +13,9 @@ import { noticeDockerData } from "./notice.ts";
 import { pathsInDocker } from "./other_projects.ts";
 import { blockDocker, planDockerBlock } from "./writers.ts";
 
+export { dockerShares } from "../docker/shares.ts";
+export { refuseDockerWriters } from "./writers.ts";
+
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */
 interface LocalDocker extends DockerPlanner<undefined> {
   /**
