@@ -4,12 +4,15 @@ import { fileURLToPath } from "node:url";
 import { Script } from "node:vm";
 import { writeAtomically } from "../lib/files.ts";
 import { lazyModule, runCommonJs } from "./lazy_modules.ts";
+import { lightModule } from "./light_modules.ts";
 
 /**
  * Node modules that are imported eagerly. {@linkcode lazyModule} cannot wrap them, because they are classes or
  * their methods need the module itself as `this`.
  */
 const LOADED: Readonly<Record<string, unknown>> = { "node:events": EventEmitter, "node:process": process };
+/** Node modules that `up` and `run` would load only for a function that has a substitute. */
+const SUBSTITUTED = ["node:fs", "node:util"];
 
 /**
  * Runs a program with V8's code cache, and returns its exports. `sourceFile` contains a function expression with the parameters of
@@ -26,11 +29,15 @@ export function runCompiled<Exports>(
   const filename = basename(sourceFile.pathname);
   const script = new Script(Deno.readTextFileSync(sourceFile), { filename, cachedData });
   return {
-    exports: runCommonJs<Exports>(script.runInThisContext(), (id) => LOADED[id] ?? lazyModule(id)),
+    exports: runCommonJs<Exports>(script.runInThisContext(), requireModule),
     storeCode: cachedData === undefined
       ? () => writeAtomically(fileURLToPath(codeFile), script.createCachedData(), { mode: 0o644 })
       : undefined,
   };
+}
+
+function requireModule(id: string): unknown {
+  return LOADED[id] ?? (SUBSTITUTED.includes(id) ? lightModule(id) : lazyModule(id));
 }
 
 function readIfExists(file: URL): Uint8Array | undefined {

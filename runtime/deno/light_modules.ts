@@ -1,11 +1,12 @@
 /**
- * Substitutes for the few parts of Node's modules that `ps`, `logs` and `exec` use, directly or through
+ * Substitutes for the few parts of Node's modules that the everyday commands use, directly or through
  * libraries. Deno compiles a Node module at every start, together with many others that the module imports.
  * This file can be removed when loading them is cheap.
  *
  * @module
  */
 
+import type { PathLike } from "node:fs";
 import { EventEmitter } from "eventemitter3";
 import path from "path-browserify";
 import { lazyModule } from "./lazy_modules.ts";
@@ -25,6 +26,7 @@ const env = new Proxy({}, {
 /** The substitutes, by module. */
 const SUBSTITUTES: Readonly<Record<string, object>> = {
   "node:events": { EventEmitter }, // the base class of commander's `Command`
+  "node:fs": { existsSync },
   "node:path": { ...paths, posix: lazyModule("node:path", paths) },
   "node:util": { parseEnv },
   "node:process": { env },
@@ -33,6 +35,17 @@ const SUBSTITUTES: Readonly<Record<string, object>> = {
 /** Returns a Node module that is loaded only when an export without a substitute is used. */
 export function lightModule(id: string): unknown {
   return lazyModule(id, SUBSTITUTES[id]);
+}
+
+/** Reports whether a path leads to a file of any type. Leaves paths that are not strings to Node. */
+function existsSync(path: PathLike): boolean {
+  if (typeof path !== "string") return nodeModule("node:fs").existsSync(path);
+  try {
+    Deno.statSync(path);
+    return true;
+  } catch {
+    return false; // Node's function also returns false after any error.
+  }
 }
 
 /** Parses a file that has only comments and plain variables, as `install` writes it. Leaves all others to Node. */

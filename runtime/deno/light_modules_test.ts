@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import events from "node:events";
+import fs from "node:fs";
 import path from "node:path";
 import util from "node:util";
 import { lightModule } from "./light_modules.ts";
@@ -34,6 +36,24 @@ Deno.test("the substitute for parseEnv returns what Node's function returns", ()
   const light = lightModule("node:util") as typeof util;
   for (const text of textsOf(["A=1\n", "A=/b=c", "B=", "#", '"', " ", "\n", "\r"], 4)) {
     assert.deepEqual({ ...light.parseEnv(text) }, { ...util.parseEnv(text) }, JSON.stringify(text));
+  }
+});
+
+Deno.test("the substitute for existsSync returns what Node's function returns", () => {
+  const light = lightModule("node:fs") as typeof fs;
+  const dir = Deno.makeTempDirSync({ prefix: "hc-light-" });
+  try {
+    Deno.writeTextFileSync(`${dir}/file`, "");
+    const links = { link: "file", dangling: "missing", loop: "loop" };
+    for (const [name, target] of Object.entries(links)) Deno.symlinkSync(target, `${dir}/${name}`);
+    const paths = ["", "file", "file/below", "missing", "\0", ...Object.keys(links)].map((name) =>
+      `${dir}/${name}`
+    );
+    for (const path of [...paths, Buffer.from(dir), "/dev/null"]) {
+      assert.equal(light.existsSync(path), fs.existsSync(path), `${path}`);
+    }
+  } finally {
+    Deno.removeSync(dir, { recursive: true });
   }
 });
 

@@ -1,5 +1,4 @@
 import { createHash } from "node:crypto";
-import { readdir } from "node:fs/promises";
 import { resolve } from "node:path";
 import {
   ignoreMissing,
@@ -105,9 +104,8 @@ export class ManagedDirectoryStore {
 
   /** Returns all managed directories, ordered by path. */
   async list(): Promise<ManagedDirectory[]> {
-    const ids = (await readdir(this.#dir).catch(ignoreMissing) ?? []).flatMap((name) =>
-      /^(\w+)\.json$/.exec(name)?.[1] ?? []
-    );
+    const entries = await Array.fromAsync(Deno.readDir(this.#dir)).catch(ignoreMissing) ?? [];
+    const ids = entries.flatMap(({ name }) => /^(\w+)\.json$/.exec(name)?.[1] ?? []);
     const managedDirectories = await Promise.all(ids.map((id) => this.get(id)));
     return managedDirectories.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
   }

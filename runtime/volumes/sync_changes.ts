@@ -23,7 +23,6 @@ const [MARGIN_MS, CLOCK_STEP_MS] = [100, 50];
 const UNSUITABLE = 100;
 /** Numbers of the system calls statfs, sync_file_range and fsync. */
 const SYSTEM_CALLS = Deno.build.arch === "aarch64" ? [43, 84, 82] : [137, 277, 74];
-const OPEN_FLAGS = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 
 /**
  * The places in a directory that may have changed. Paths are Latin-1 strings that begin with a slash. The
@@ -73,7 +72,8 @@ export class UnsyncedChanges {
   async #syncEach({ trees, directories }: ChangedPlaces, signal: AbortSignal): Promise<boolean> {
     const sinceSeconds = Math.floor((this.#start.wallMs - MARGIN_MS) / 1_000);
     const hasJournal = Number(await hasExt4Journal(this.#path));
-    const numbers = [sinceSeconds, this.#maxChanges, hasJournal, UNSUITABLE, ...SYSTEM_CALLS, OPEN_FLAGS];
+    const openFlags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
+    const numbers = [sinceSeconds, this.#maxChanges, hasJournal, UNSUITABLE, ...SYSTEM_CALLS, openFlags];
     // Append "/.", so that the directory itself may be a symbolic link.
     const top = `${Buffer.from(this.#path).toString("latin1")}/.`;
     const entries = [

@@ -7,7 +7,6 @@ import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { isOwnVariable } from "../../../options/settings.ts";
 import { printable } from "../../../output/mod.ts";
-import { pushImage } from "../../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
 import { BuildInputs, type StagedBuild } from "../consent/build_inputs.ts";
 import type { DeployFields } from "../deployment/deployment.ts";
@@ -92,6 +91,8 @@ export async function build(
     await using inputs = await BuildInputs.open(builds, { options, api, io });
     for (const each of builds) {
       await buildImage(await inputs.stage(each, { ...builder, signal }), { builder, notes, io, signal });
+      // Imported on demand, because its tar library would slow down each `up` and `run`.
+      const { pushImage } = await import("../../images/send_images.ts");
       const [image] = await pushImage(each.image, { api, interrupt, io });
       for (const { template } of application.services) {
         if (template!.imageRef === each.image) template!.imageDigest = image.digest;

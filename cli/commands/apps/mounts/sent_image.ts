@@ -8,7 +8,7 @@ import { basename } from "node:path";
 import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { printable } from "../../../output/mod.ts";
-import { sendImages, type SendOptions } from "../../images/send_images.ts";
+import type { SendOptions } from "../../images/send_images.ts";
 import { archiveOf, entriesAt, tarOf } from "./content.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";
@@ -67,6 +67,8 @@ export async function sendImage(
     })),
     { name: "index.json", size: index.descriptor.size, data: index.data },
   ]);
+  // Imported on demand, because its tar library would slow down each `up` and `run`.
+  const { sendImages } = await import("../../images/send_images.ts");
   await sendImages(archive, { api, interrupt, io, action, name, size: layer.size });
 }
 
