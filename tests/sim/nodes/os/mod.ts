@@ -7,13 +7,14 @@
 import { installClock } from "./clock.ts";
 import { installFiles } from "./files.ts";
 import { installImports } from "./imports.ts";
-import { installRandom } from "./random.ts";
+import { installDigest, installRandom } from "./random.ts";
 import { installSockets } from "./sockets.ts";
 import { installTls } from "./tls.ts";
 
 /** Installs the simulated system. The code that is to run on it must be imported afterwards. */
 export function installOs(seed: number): void {
   installRandom(seed);
+  installDigest();
   installClock();
   installFiles();
   installSockets();

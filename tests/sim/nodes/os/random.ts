@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { seededRandom } from "../../../../gossip/random.ts";
 
 /** Replaces the global sources of randomness by one with a seed. */
@@ -11,6 +12,14 @@ export function installRandom(seed: number): void {
     },
     randomUUID: () => random.bytes(15).toHex().replace(/(.{8})(.{4})(.{3})(.{3})/, "$1-$2-4$3-8$4-"),
   });
+}
+
+/** Replaces Web Crypto's `digest`, whose real thread would take a different simulated time in each run. */
+export function installDigest(): void {
+  crypto.subtle.digest = (algorithm, data) => {
+    const hash = createHash(String(algorithm).replace("-", "")).update(data as Uint8Array).digest();
+    return Promise.resolve(new Uint8Array(hash).buffer);
+  };
 }
 
 /** Returns a random number from `min` up to `max`. */
