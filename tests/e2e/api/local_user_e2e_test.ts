@@ -108,7 +108,7 @@ Deno.test("the keys and data of an agent stay with root", async (t) => {
     await agent.ok("list");
     await agent.end("SIGKILL");
     const server = `Deno.serve({ port: 8000, onListen() {} }, ({ headers }) =>
-      Response.json({ code: "internal", message: "it got " + headers.get("authorization") }, { status: 500 }))`;
+      new Response(null, { headers: { "grpc-status": "13", "grpc-message": "it got " + headers.get("authorization") } }))`;
     const other = agent.host.spawn(Deno.execPath(), ["eval", "--no-config", server], { stdin: "null" });
     await until("it listens", () => isListening(other.pid, 8000));
     assert.match((await agent.cli(["list", "--token", "given"])).err, /it got Bearer given/);
