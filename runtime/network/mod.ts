@@ -819,18 +819,18 @@ export class ContainerNetworks implements Network {
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
     if (link) this.#links.forget(link);
     if (isUsable) await this.#links.remove(this.#netns.path(id));
-    const freeAddress = async () => {
-      // Delete the conntrack entries before freeing the address. Otherwise, the next container with that
-      // address would inherit connections that the firewall had allowed for this one.
-      if (link && !isPreparedId(id)) {
-        if (!isProbe) this.#resting.add(link.address, performance.now());
-        const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
-        await allDone(addresses.map((address) => this.#flows.remove(address)));
-      }
-      await call({ verb: "DEL", prevResult: result });
-      for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
-    };
-    const removeRules = async () => {
+    // Delete the conntrack entries before freeing the address. Otherwise, the next container with that
+    // address would inherit connections that the firewall had allowed for this one.
+    if (link && !isPreparedId(id)) {
+      if (!isProbe) this.#resting.add(link.address, performance.now());
+      const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
+      await allDone(addresses.map((address) => this.#flows.remove(address)));
+    }
+    await call({ verb: "DEL", prevResult: result });
+    for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
+    // Change the network's stored record and its nft rules under one lock, so that the periodic check of the
+    // rules never sees them disagree.
+    await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
         // Only log the failure, because it is harmless. The container's remaining firewall rules refer to an
         // interface that no longer exists, and the next periodic check replaces the nft table.
@@ -839,11 +839,6 @@ export class ContainerNetworks implements Network {
           error: String(error),
         })
       );
-    };
-    // Change the network's stored record and its nft rules under one lock, so that the periodic check of the
-    // rules never sees them disagree. Free the address meanwhile, because both steps mostly wait for the kernel.
-    await this.#tableLock.share(async () => {
-      await allDone([freeAddress(), removeRules()]);
       await this.#records.remove(id);
     });
     // If the network namespace is missing, the machine may have lost power, which can leave the IPAM plugin's
