@@ -6,6 +6,7 @@ import { fake } from "../../../tests/support/fake.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import { diskLevelOf } from "../../disk_level.ts";
 import { AbortScope } from "../../lib/async.ts";
+import { runCommand } from "../../lib/command.ts";
 import { silentLog } from "../../lib/log.ts";
 import { type CopyContext, run } from "../context.ts";
 import { SystemCalls } from "../system_calls.ts";
@@ -148,7 +149,9 @@ for (const path of ["two-trip", "one-trip"] as const) {
         const mount = new SnapshotMount(context, "slow");
         try {
           await mount.mount(a.image, { unflushedSinceMs, signal });
-          return (await Deno.stat(`${mount.root}/data/table`)).ctime!.getTime();
+          // Deno rounds ctime down to whole seconds, and the file may have been written within this second.
+          const args = ["--format=%.3Z", `${mount.root}/data/table`];
+          return 1_000 * Number((await runCommand({ program: "stat", args, timeoutMs: DEADLINE_MS })).stdout);
         } finally {
           await mount.remove();
         }
