@@ -31,6 +31,8 @@ function remedyOf(cause: string, nodeName: string): string {
         `or cancel the drain with "hypercore node uncordon ${nodeName}"`;
     case "failed-starts":
       return `correct the cause on ${nodeName}, or on another node that has a copy of the volumes`;
+    case "failing-volume":
+      return `repair the disk of ${nodeName} or free space on it, or let another node with a copy of the volumes take the workload`;
     default:
       return 'look for the cause with "hypercore logs"';
   }

@@ -41,3 +41,9 @@ Deno.test("blocked moves are one warning, which names a few reasons and the reme
   assert.match(finding.text, new RegExp(`^shop/web.2 .*reason 0; .*; ${100 - MAX_MOVE_REASONS} more moves`));
   assert.match(finding.remedy, /hypercore node uncordon n2/);
 });
+
+Deno.test("a workload that cannot leave a failing disk gets a remedy about that disk", () => {
+  const instance = draining(1, "no node has enough memory", { isBlocked: true });
+  instance.workload.pendingMove!.cause = "failing-volume";
+  assert.match(moveFindings([instance])[0].remedy, /^repair the disk of n2 or free space on it/);
+});
