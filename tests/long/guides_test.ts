@@ -87,6 +87,7 @@ const TUTORIALS: Record<string, Tutorial> = {
   "docs/guides/backups.md": {
     before: {
       "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}`,
+      "hypercore up": IN_GUESTBOOK,
       "backup list shop/web": BACK_UP_UPLOADS,
     },
     prints: { "volume restore": /old-data/ },
