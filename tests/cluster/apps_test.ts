@@ -521,3 +521,22 @@ Deno.test("restart runs a completed job again, and ends at a replica that does n
   assert.match((await restarted).problem!, /^shop\/web.1: it is unhealthy/);
   assert.deepEqual(running("web").map(({ id, restarts }) => [id, restarts]), [[first, 1], [second, 0]]);
 });
+
+Deno.test("a replica stays listed as stopping when its node publishes the tombstone", async () => {
+  await using cluster = await startNodes(["n1"]);
+  const [node] = cluster.nodes;
+  const { core, driver } = node.running.cluster;
+  const apps = clientOf(node, AppService);
+  node.engine.onExec = withoutShell();
+  await follow(apps.deploy({ application: application("shop", { web: { image: "web:1" } }) }));
+
+  // Other nodes can keep this version of the node's state for a while, because broadcasts are rate-limited.
+  const statuses: string[] = [];
+  const publishTombstone = driver.tombstone.bind(driver);
+  driver.tombstone = (stopped) => {
+    publishTombstone(stopped);
+    statuses.push(...core.replicas("shop").map(({ workload }) => workload.status));
+  };
+  await follow(apps.remove({ application: "shop" }));
+  assert.deepEqual(statuses, ["stopping"]);
+});

@@ -22,6 +22,7 @@ import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import { UpstreamNodes } from "../placement/upstream_nodes.ts";
+import type { LocalNode } from "../placement/local_node.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
@@ -178,6 +179,7 @@ export interface LocalCallsOptions {
   engine: Pick<ContainerEngine, "logs" | "findLog">;
   membership: Pick<SerfMember, "self">;
   driver: Pick<CoreDriver, "tombstone">;
+  local: Pick<LocalNode, "publishNow">;
 }
 
 /** Options for stopping a workload. */
@@ -204,11 +206,16 @@ export class LocalCalls {
    * volumes was deleted.
    */
   async stop(idOrName: string, options: StopCall = {}): Promise<Node> {
-    const { manager, driver } = this.#options;
+    const { manager, driver, local } = this.#options;
     const workload = manager.get(idOrName);
     const { id, record } = workload;
+    const stopped = manager.stop(id, { graceMs: options.graceMs });
+    // Publish the status "stopping" before the tombstone, because a tombstone hides an instance with any other
+    // status. An application's controller would take the hidden replica as gone, stop the replica's
+    // dependencies too early, and report the removal as complete.
+    local.publishNow();
     driver.tombstone({ id, generation: BigInt(record.generation) });
-    await manager.stop(id, { graceMs: options.graceMs });
+    await stopped;
     const volumes = await manager.volumesOf(workload);
     const { node } = this;
     for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {

@@ -134,7 +134,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   const { attestations, proofs, audit, registry, log } = options;
   const { membership, core, driver, view, states } = options.cluster;
   const { local, placer, policies } = options.placement;
-  const localCalls = new LocalCalls({ manager, engine, membership, driver });
+  const localCalls = new LocalCalls({ manager, engine, membership, driver, local });
   const logs = new LogSearch({ core, view, membership, engine, states, manager });
   const scheduleStates = new ScheduleStates({ schedules, core, scheduleClock });
   const calls = new ClusterCalls({

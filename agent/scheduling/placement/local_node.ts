@@ -206,8 +206,13 @@ export class LocalNode {
     this.#isChangeDue = true;
     queueMicrotask(() => {
       this.#isChangeDue = false;
-      this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
+      this.publishNow();
     });
+  }
+
+  /** Publishes this node's state before returning, for callers that depend on the order of state versions. */
+  publishNow(): void {
+    this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
   }
 
   /**
