@@ -200,10 +200,10 @@ export class SimAgent {
   /** Simulates the call `Stop`: removes the workload and leaves a tombstone. */
   stop(id: string, reply: (answer: true | Error) => void): void {
     const generation = this.runtime.workloads.get(id)?.generation ?? 0n;
+    this.runtime.stop(id, () => reply(true));
     if (this.world.options.canary !== "no-tombstones") {
       this.feed((nowMs) => this.core.tombstone(nowMs, { id, generation }));
     }
-    this.runtime.stop(id, () => reply(true));
   }
 
   cordon(isCordoned: boolean): void {

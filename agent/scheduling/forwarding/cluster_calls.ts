@@ -179,7 +179,7 @@ export interface LocalCallsOptions {
   engine: Pick<ContainerEngine, "logs" | "findLog">;
   membership: Pick<SerfMember, "self">;
   driver: Pick<CoreDriver, "tombstone">;
-  local: Pick<LocalNode, "publishNow">;
+  local: Pick<LocalNode, "publish">;
 }
 
 /** Options for stopping a workload. */
@@ -211,9 +211,9 @@ export class LocalCalls {
     const { id, record } = workload;
     const stopped = manager.stop(id, { graceMs: options.graceMs });
     // Publish the status "stopping" before the tombstone, because a tombstone hides an instance with any other
-    // status. An application's controller would take the hidden replica as gone, stop the replica's
+    // status. An application's controller would treat the hidden replica as removed, stop the replica's
     // dependencies too early, and report the removal as complete.
-    local.publishNow();
+    await local.publish();
     driver.tombstone({ id, generation: BigInt(record.generation) });
     await stopped;
     const volumes = await manager.volumesOf(workload);

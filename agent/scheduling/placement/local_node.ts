@@ -206,13 +206,15 @@ export class LocalNode {
     this.#isChangeDue = true;
     queueMicrotask(() => {
       this.#isChangeDue = false;
-      this.publishNow();
+      this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
     });
   }
 
-  /** Publishes this node's state before returning, for callers that depend on the order of state versions. */
-  publishNow(): void {
-    this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
+  /** Like {@linkcode changed}, but resolves once the new version of this node's state exists. */
+  publish(): Promise<void> {
+    this.changed();
+    // Microtasks run in order, so this one runs after the microtask that publishes.
+    return new Promise((resolve) => queueMicrotask(resolve));
   }
 
   /**

@@ -34,7 +34,16 @@ import {
   partialRevision,
   spreadingFailure,
 } from "./partial_revision.ts";
-import { failureOf, hasCompleted, isOver, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
+import {
+  failureOf,
+  hasCompleted,
+  isBeingStopped,
+  isOver,
+  isReady,
+  lossOf,
+  neverHealthy,
+  waitOf,
+} from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
 import {
   type AppStep,
@@ -451,11 +460,9 @@ export function removalSteps(situation: RemovalSituation): AppStep[] {
     if (!instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
   for (const instance of instances.values()) {
-    const { id, status } = instance.workload;
-    if (status === "stopping" || isNeeded(situation, instance) || memory.isBackingOff(`stop ${id}`, nowMs)) {
-      continue;
-    }
-    steps.push({ kind: "stop", id });
+    const { id } = instance.workload;
+    if (isBeingStopped(instance) || isNeeded(situation, instance)) continue;
+    if (!memory.isBackingOff(`stop ${id}`, nowMs)) steps.push({ kind: "stop", id });
   }
   if (instances.size > 0 || steps.length > 0) return steps;
   if (removesVolumes && !memory.hasHeld("empty", EMPTY_MS, nowMs)) return [];

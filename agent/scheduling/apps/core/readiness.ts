@@ -1,6 +1,7 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, isRunning, servesUnchecked } from "../../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { hasData } from "../../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import {
@@ -237,6 +238,14 @@ function mayCreateData(
   return hasData(instance.workload.sourceRequest) &&
     !rollout.servingServices.includes(release.service!.name) &&
     !memory.isUpFor(instance, INITIAL_DATA_MS, nowMs);
+}
+
+/**
+ * Reports whether a live node is stopping a replica. A node that has failed during a stop may not have
+ * published the replica's tombstone, so such a replica must be stopped again.
+ */
+export function isBeingStopped({ isLive, workload }: ListedInstance): boolean {
+  return isLive && workload.status === "stopping";
 }
 
 /** Describes how a replica last exited, as a clause for an error message. */

@@ -710,6 +710,31 @@ Deno.test("a removal stops a dependency once the processes of its dependents hav
   assert(bench.app?.isRemoving, "the application stays until its containers are removed");
 });
 
+/** Simulates a node that fails after it has published its only replica as stopping, but no tombstone. */
+function failWhileStopping(bench: AppBench): void {
+  const [[id, instance]] = bench.instances;
+  const workload = { ...instance.workload, status: "stopping" };
+  bench.instances.set(id, { ...instance, nodeId: "n3", isLive: false, workload });
+  bench.down.add("n3");
+  bench.changed();
+}
+
+Deno.test("a removal finishes although a node has failed while it was stopping a replica", () => {
+  const bench = deployed({ web: { image: "web:v1" } });
+  bench.app = create(AppRecordSchema, { ...bench.app!, isRemoving: true });
+  failWhileStopping(bench);
+  bench.advance(SETTLED_MS);
+  assert.deepEqual([bench.log, bench.app], [["stop web.1 v1"], undefined]);
+});
+
+Deno.test("an obsolete replica is removed although its node has failed while stopping it", () => {
+  const bench = deployed({ web: { image: "web:v1" } });
+  bench.deploy({ web: { image: "web:v1", isDisabled: true } });
+  failWhileStopping(bench);
+  bench.advance(SETTLED_MS);
+  assert.deepEqual([bench.log, bench.instances.size], [["stop web.1 v1"], 0]);
+});
+
 Deno.test("a removal stops replicas that are just starting before it removes volumes", () => {
   const bench = deployed({ web: { image: "web:v1" } });
   const [[id, instance]] = bench.instances;

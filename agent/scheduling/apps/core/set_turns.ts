@@ -9,7 +9,7 @@ import {
   statefulSets,
 } from "../../../storage/volumes/stateful_sets.ts";
 import { READY_MS, SWEEP_MS } from "./limits.ts";
-import { hasCompleted, waitOf } from "./readiness.ts";
+import { hasCompleted, isBeingStopped, waitOf } from "./readiness.ts";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
@@ -145,9 +145,7 @@ export class SetTurns {
         return Infinity;
       }
     }
-    const isChanging = instance === undefined
-      ? obsolete.some(({ isLive, workload }) => isLive && workload.status === "stopping")
-      : isStarting(instance);
+    const isChanging = instance === undefined ? obsolete.some(isBeingStopped) : isStarting(instance);
     return isChanging ? READY_MS + (service!.template!.health?.startPeriodMs ?? 0) : MEMBER_WAIT_MS;
   }
 

@@ -28,7 +28,7 @@ import { absentWriterReason, exclusiveShares, writeSameShare } from "../../../sp
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import { decideFailover, failoverOf } from "../../../spec/failover.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
-import { isHealthOptional } from "./readiness.ts";
+import { isBeingStopped, isHealthOptional } from "./readiness.ts";
 import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
 import {
@@ -100,10 +100,10 @@ export class StartPlan {
 
   /** Stops a replica permanently once it has been obsolete for `delayMs`. */
   stop(instance: ListedInstance, delayMs: number): void {
-    const { id, status } = instance.workload;
+    const { id } = instance.workload;
     const { memory, nowMs } = this.#situation;
     if (this.rolling.keeps(instance)) return;
-    if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
+    if (isBeingStopped(instance) || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
     if (this.turns.take([instance]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
       this.#steps.push({ kind: "stop", id });
     }
