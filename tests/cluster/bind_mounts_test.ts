@@ -75,7 +75,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     project("shop", { db: { ...db, deploy: { placement: { constraints: ["node.hostname == n2"] } } } });
     assert.match(
       await cli("up", { code: 1 }),
-      /~\/shop\/db, which only n1 has, but the service also runs on other nodes/,
+      /~\/shop\/db, which only n1 has, but the service must be able to run on other nodes/,
     );
     assert.deepEqual([existsSync(`${dir}/shop/db`), allowed()], [false, []]);
   });

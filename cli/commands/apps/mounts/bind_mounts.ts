@@ -53,7 +53,7 @@ export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): 
     if (away?.isOfProject) {
       throw refuse(
         away.service,
-        `${row.path}, which only ${known.node} has, but the service also runs on other nodes; ` +
+        `${row.path}, which only ${known.node} has, but the service must be able to run on other nodes; ` +
           "use a named volume or an absolute path outside the project, or add :ro to all mounts of that path",
       );
     }
