@@ -122,7 +122,8 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await n1.ok("uncordon", "n1");
     [dead, heir] = await untilInSync(cluster, { name: "ledger_data", count: 2 });
     await page.run('location.hash = "#/apps/ledger"');
-    await page.sees(/Remove\s+10\.77\.0\.1:8080\s+Incidents\s+None[^]*ledger_data\s+2 copies in sync/);
+    await page.sees(/Remove\s+10\.77\.0\.1:8080\s+ledger\/db\.1 moves back to its home node n1 in about/);
+    await page.sees(/--to n1"\s+Incidents\s+None[^]*ledger_data\s+2 copies in sync/);
     await page.sees(new RegExp(`db.1 ${dead.name}\\s+opened the ledger`));
   });
 

@@ -104,7 +104,7 @@ Deno.test("a move takes the version that ran, in both directions", async (t) => 
       after: /Allow the items/,
       type: "n\r",
     }]);
-    assert.match(out, /name\s+test\/db:next[^]*nothing was changed/);
+    assert.match(out, /files specify test\/db:next[^]*nothing was changed/);
     const other = await create("other", `services: { db: ${db} }\nvolumes: { data: }`);
     await other.compose("create");
     assert.match(await cli(shop, BACK, { code: 2 }), /which Docker's container other-db-1/);

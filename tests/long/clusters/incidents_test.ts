@@ -184,9 +184,15 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
       text,
       new RegExp(`"web" ran out of memory on node ${node} and was killed.\n +The cluster restarted it.`),
     );
+    // The node's outage begins when the node was last heard, which can be shortly before the update has ended.
+    const updateImpact = death.startMs < update.endMs
+      ? "The update caused no outage, but another incident at the same time did."
+      : "There was no outage.";
     assert.match(
       text,
-      /The update to revision 2 failed: .*exit code 3.\n +The cluster rolled back to revision 1.\n +There was no outage./,
+      new RegExp(
+        `The update to revision 2 failed: .*exit code 3.\n +The cluster rolled back to revision 1.\n +${updateImpact}`,
+      ),
     );
     assert.match(
       text,
@@ -196,7 +202,7 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
     );
     assert.match(events, /oom-killed {2}shop\/web\.1(.*\n)+.*revision 2 of application "shop" failed/);
     assert.ok(!events.includes(` ${id}`), events);
-    return { text, events, death, gap };
+    return { text, events, death, gap, updateImpact };
   };
 
   await step(t, "the survivors tell it as the client has seen it", async () => {
@@ -214,13 +220,14 @@ Deno.test("after a bad night and a restart of all agents, every node says what h
   });
 
   await step(t, "so does the start page of the dashboard, with one click at most", async () => {
+    const { updateImpact } = await check(others[0]);
     await using browser = await Browser.start((...command) => others[0].host.spawn(...command));
     const page = await browser.open((await others[0].ok("dashboard")).trim());
     const period = "\\s+\\w+ [\\d:]{8}[^\\n]*\\s+";
     await page.sees(new RegExp(`${node} failed${period}shop/web\\s+down for up to \\d.*\\s+shop: Node`));
     if ((await page.text()).includes("Show earlier incidents")) await page.click("Show earlier incidents");
     await page.sees(
-      new RegExp(`Failed update${period}shop: .*rolled back to revision 1. There was no outage`),
+      new RegExp(`Failed update${period}shop: .*rolled back to revision 1. ${updateImpact}`),
     );
     await page.sees(new RegExp(`Out of memory${period}shop/web\\s+down for about \\d.*\\s+shop: "web"`));
   });

@@ -9,20 +9,20 @@ import { DATA } from "../../e2e/support/postgres_table.ts";
  */
 const TILL = `
 trap 'rm /tmp/found; touch /receipts/stopping; until [ -e /receipts/may-stop ]; do sleep 0.1; done; exit' INT
+touch /receipts/lines
 until psql -qc 'create table if not exists sales ()'; do sleep 0.5; done
 echo "$(psql -qAtc 'select count(*) from sales') $(wc -l </receipts/lines)" >/tmp/found
 while psql -qc 'insert into sales default values'; do echo >>/receipts/lines; sleep 0.2; done
 while :; do sleep 0.1; done`;
 
 /**
- * Backs up and restores an application on two nodes while it writes: a database in the volume of its image, and a client with a folder of
- * the project. `image` is that of `postgresImage`.
+ * Backs up and restores an application on two nodes while it writes: a database in the volume of its image, and a client with a named
+ * volume. `image` is that of `postgresImage`.
  */
 export async function restoreTill(cluster: LiveCluster, image: string): Promise<void> {
   const [n1, n2, n3] = cluster.agents;
   const project = `${n3.dir}/till`;
-  await Deno.mkdir(`${project}/receipts`, { recursive: true });
-  await Deno.writeTextFile(`${project}/receipts/lines`, "");
+  await Deno.mkdir(project);
   const on = (node: string, test: string[]) => ({
     image,
     mem_limit: "256m",
@@ -35,14 +35,17 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
       ...on("n2", ["test", "-s", "/tmp/found"]),
       entrypoint: ["sh", "-c", TILL.replaceAll("$", "$$$$")],
       environment: { PGHOST: "db" },
-      volumes: ["./receipts:/receipts"],
+      volumes: ["receipts:/receipts"],
       tmpfs: [DATA],
       stop_grace_period: "5m",
     },
   };
-  await Deno.writeTextFile(`${project}/compose.yaml`, JSON.stringify({ services }));
+  await Deno.writeTextFile(
+    `${project}/compose.yaml`,
+    JSON.stringify({ services, volumes: { receipts: {} } }),
+  );
   await n3.ok("deploy", "-f", `${project}/compose.yaml`);
-  const receipts = `${n2.dataDir}/volumes/till.receipts/data`;
+  const receipts = `${n2.dataDir}/volumes/till_receipts/data`;
   const mayStop = () => Deno.writeTextFile(`${receipts}/may-stop`, "");
   const lines = (dir = receipts) => Deno.statSync(`${dir}/lines`).size;
   const sellsMore = (than: number) => cluster.until("it has sold more", () => lines() > than + 2);
@@ -51,7 +54,7 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   const before = lines();
   const { at, volumes } = JSON.parse(await n3.ok("backup", "till", "--json"));
   const after = lines();
-  assert.match(volumes.join(), /^till\.db\.\.[\w.]+--1,till\.receipts$/);
+  assert.match(volumes.join(), /^till\.db\.\.[\w.]+--1,till_receipts$/);
   await sellsMore(after);
   const isAtRestorePoint = async () => {
     const [rows, found] = (await n3.ok("exec", "till/client", "cat", "/tmp/found")).split(" ").map(Number);
