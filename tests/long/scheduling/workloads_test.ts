@@ -327,7 +327,9 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       const steps = drained.out.trim().split("\n").map((line) => JSON.parse(line));
       const detail = unplaced(`n1: it is cordoned; ${full}`);
       assert.deepEqual(steps.at(-1), { id: web, step: "failed", node: "", detail });
-      assert.match(drained.err, says(`Cannot drain "n3": web: ${detail}`));
+      const advice = 'The drain continues while workloads are left; see "hypercore check". ' +
+        "To let n3 keep and accept workloads, run: hypercore node uncordon n3";
+      assert.match(drained.err, says(`Cannot drain "n3": web: ${detail}. ${advice}`));
       // A node whose drain fails stays cordoned and keeps the workloads that could not be moved.
       assert.equal((await memberOf(n3, "n3"))?.cordoned, true);
       assert.equal((await findOn(n3, web))?.node, "n3");
