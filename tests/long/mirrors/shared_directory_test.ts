@@ -64,8 +64,9 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
 
   await step(t, "a writer blocks no move of a plain volume, and loses nothing", async () => {
     await n1.ok("exec", "tools/at", "sh", "-c", "(echo open; exec sleep 1d) >log 2>&1 </dev/null &");
+    // These nodes have no Docker. With a docker command in the PATH, the command would first ask to start Docker.
     assert.match(
-      await run("cd sites/blog; ! hypercore down --to-docker"),
+      await run("cd sites/blog; PATH=/nonexistent; ! hypercore down --to-docker"),
       /first run "hypercore stop tools"/,
     );
     await n1.ok("move", "blog/web", "--to", "n2");
