@@ -22,6 +22,9 @@ export async function interruptRestores(world: World): Promise<void> {
   const operate = async (line: string) => assert(await world.operate(third, line), `"${line}" fails`);
   await operate(`spawn web:1 --name files --node ${third.name} --volume ${OTHER}:/data:copies=2,size=16m`);
   await world.pass(CALM_MS);
+  const keptCopies = () => third.registers.filter(({ name, holder }) => holder !== "" && name.includes("-"));
+  // An earlier round may have set an outdated copy aside.
+  const earlier = new Set(keptCopies().map(({ name }) => name));
   for (let count = 0; count <= RESTORES; count++) {
     const atMs = Math.round(scheduler.nowMs), { holder } = world.roles();
     let isReported = false, hasEnded = false;
@@ -47,7 +50,7 @@ export async function interruptRestores(world: World): Promise<void> {
     for (const { name, restoredAtMs } of volumesOn(third)) {
       assert.equal(restoredAtMs === atMs, isRestored, `${name} is not of the same time as the database`);
     }
-    const kept = third.registers.filter(({ name, holder }) => holder !== "" && name.includes("-"));
+    const kept = keptCopies().filter(({ name }) => !earlier.has(name));
     assert.equal(kept.length, isRestored ? 2 : 0, "exactly the replaced images are kept");
     if (count === 0) {
       const { name } = kept.find(({ name }) => name.startsWith(VOLUME))!;
