@@ -160,9 +160,11 @@ async function rejectNewFeatures({ old, n1, n2, root }: Story): Promise<void> {
     `${project("media", media)}; hypercore up --yes`,
     "hypercore node allow app:edge:docker-socket",
   ];
+  // Leave out the runs of the schedule, which also use a secret, because one starts every minute.
   const state = () =>
     old.run(
-      "hypercore node allow; hypercore secret list --json; hypercore apps --json | grep -c edge || :",
+      `hypercore node allow; hypercore secret list --json | grep -v '"report-'
+      hypercore apps --json | grep -c edge || :`,
       root,
     );
   const before = await state();
@@ -226,6 +228,12 @@ async function shutDown({ old, n1, n2, visitor }: Story): Promise<void> {
   await untilSiteRunsOn(old, n1);
   await old.whileShutDown(n2, () => visitor.isServed());
   await untilSiteRunsOn(old, n1);
+  // A move of the floating address breaks open connections, which the next step would blame on the upgrade.
+  await old.cluster.until("the floating address has followed the site", async () => {
+    const { stdout } = await n1.host.run("ip", "address", "show", "to", FLOATING_ADDRESS);
+    return stdout !== "";
+  });
+  await visitor.isServed();
   await visitor.findsAll();
 }
 
