@@ -76,7 +76,7 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
     jobs: jobsOf(systemGroups(filesOf("system"))),
     concurrency: SYSTEM_JOBS,
   });
-  await run.retryAlone();
+  await run.diagnoseAlone();
 }
 
 /** Returns the job that builds the bundle from which real agents and commands run. */

@@ -13,7 +13,7 @@ interface TestRunOptions {
 export class TestRun {
   readonly #options: TestRunOptions;
   readonly #counts: Counts = { passed: 0, failed: 0, skipped: 0 };
-  #failures: { job: Job; outcome: Outcome }[] = [];
+  readonly #failures: { job: Job; outcome: Outcome }[] = [];
   readonly #flaky: string[] = [];
 
   constructor(options: TestRunOptions) {
@@ -56,42 +56,29 @@ export class TestRun {
     this.#options.print(`${title}: skipped, because ${reason}`);
   }
 
-  /** Runs each file that has failed once more, alone. Those that then pass are reported as flaky. */
-  async retryAlone(): Promise<void> {
-    for (const first of this.#failures.splice(0)) {
-      const { job, outcome } = first;
-      if (!("files" in job)) {
-        this.#failures.push(first);
-        continue;
-      }
+  /** Runs each file that has failed once more, alone, to tell whether it is flaky. The first failure counts in either case. */
+  async diagnoseAlone(): Promise<void> {
+    for (const { job, outcome } of this.#failures) {
+      if (!("files" in job)) continue;
       const isTraced = outcome.failedIn.length > 0 &&
         outcome.failedIn.every((file) => job.files.includes(file));
-      const files = isTraced ? [...new Set(outcome.failedIn)] : job.files, passing: string[] = [];
-      let failed = 0;
+      const files = isTraced ? [...new Set(outcome.failedIn)] : job.files;
+      const passing: string[] = [];
       for (const file of files) {
         this.#options.print(`running ${file} again, alone`);
         const again = await runJob({ files: [file] }, this.#options);
-        failed += again.failed;
-        if (again.failed > 0) this.#failures.push({ job: { files: [file] }, outcome: again });
-        else passing.push(file);
+        if (again.failed === 0) passing.push(file);
       }
-      this.#counts.failed += failed - outcome.failed;
-      this.#counts.passed += Math.max(0, outcome.failed - failed);
-      if (failed === 0 || (isTraced && passing.length > 0)) {
-        this.#flaky.push(
-          `FLAKY: ${
-            passing.join(", ")
-          } passed only alone, which is a bug. The first failure:\n${outcome.errors}`,
-        );
-      }
+      // Without a trace, the files that pass may have passed the first time too.
+      if (isTraced || passing.length === files.length) this.#flaky.push(...passing);
     }
   }
 
-  /** Prints the flaky files, the failures, and the counts. */
+  /** Prints the failures, the flaky files among them, and the counts. */
   report(): void {
     const { print } = this.#options, { passed, failed, skipped } = this.#counts;
-    for (const text of this.#flaky) print(text);
     for (const { job, outcome } of this.#failures) print(`FAILED: ${nameOf(job)}\n${outcome.errors}`);
+    for (const file of this.#flaky) print(`FLAKY: ${file} passed only alone, which is a bug.`);
     print(`${passed} passed, ${failed} failed, ${skipped} skipped`);
   }
 }
