@@ -1497,6 +1497,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.SavedMirroring.min_copies": "Minimum number of copies that must store a write, and the minimum that a workload last requested; zero if\nnever set.",
   "hypercore.v1.SavedMirroring.limit_bytes": "The volume's configured size, in bytes. Zero if the volume is a plain directory. See\n`Mirroring.limitBytes` in agent/storage/volumes/core/register.ts for the value that means no limit.",
   "hypercore.v1.SavedMirroring.snapshots": "Whether the volume is a disk image, which supports snapshots, even without mirrors.",
+  "hypercore.v1.SavedMirroring.defaults_for": "The number of copies that the owner chose, if `wanted` and `min_copies` are the defaults for that number.",
   "hypercore.v1.SavedImage": "An image that was loaded from an archive.",
   "hypercore.v1.SavedImage.names": "Names that refer to the image; \"REPOSITORY@DIGEST\" for an earlier version that is still in use.",
   "hypercore.v1.SavedImage.snapshot": "Id of the snapshot with the file image.tar, an OCI layout.",

@@ -656,6 +656,7 @@ function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecor
     ...volume,
     mirroring: create(SavedMirroringSchema, {
       wanted,
+      defaultsFor: settings.defaultsFor,
       snapshots,
       requested,
       minCopies,

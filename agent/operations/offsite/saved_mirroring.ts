@@ -5,6 +5,7 @@ import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 export function mirroringOf({ mirroring }: Pick<SavedVolume, "mirroring">): RecoveredVolume["mirroring"] {
   return mirroring && {
     wanted: mirroring.wanted,
+    ...mirroring.defaultsFor !== undefined && { defaultsFor: mirroring.defaultsFor },
     snapshots: mirroring.snapshots,
     requested: mirroring.requested,
     minCopies: mirroring.minCopies,

@@ -59,6 +59,17 @@ export async function recreateVolume(
 
 /** Returns the mirroring state of a new volume that has these settings but no copies yet. */
 function withoutCopies(settings: NonNullable<RecoveredVolume["mirroring"]>): Mirroring {
-  const { wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes } = settings;
-  return { ...PLAIN, wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes };
+  const { wanted, defaultsFor, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes } =
+    settings;
+  return {
+    ...PLAIN,
+    wanted,
+    defaultsFor,
+    snapshots,
+    requested,
+    minCopies,
+    requestedMin,
+    sizeBytes,
+    limitBytes,
+  };
 }

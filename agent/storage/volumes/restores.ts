@@ -48,7 +48,14 @@ export interface RecoveredVolume extends Epoch {
   /** The volume's mirror settings, which apply even if this cluster has too few nodes for them. */
   mirroring?: Pick<
     Mirroring,
-    "wanted" | "snapshots" | "requested" | "minCopies" | "requestedMin" | "sizeBytes" | "limitBytes"
+    | "wanted"
+    | "defaultsFor"
+    | "snapshots"
+    | "requested"
+    | "minCopies"
+    | "requestedMin"
+    | "sizeBytes"
+    | "limitBytes"
   >;
 }
 

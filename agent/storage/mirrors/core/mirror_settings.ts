@@ -19,7 +19,10 @@ const MIB = 2 ** 20;
 /**
  * The configured number of copies and size of a volume. With a size of zero, the volume grows automatically.
  */
-export type MirrorSettings = Pick<Mirroring, "wanted" | "snapshots" | "requested" | "sizeBytes">;
+export type MirrorSettings = Pick<
+  Mirroring,
+  "wanted" | "defaultsFor" | "snapshots" | "requested" | "sizeBytes"
+>;
 
 /**
  * The minimum number of copies of a volume (`min_copies`): the value in force, and the value that a workload

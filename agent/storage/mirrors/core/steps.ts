@@ -20,6 +20,12 @@ import {
   wantsImage,
 } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
+import {
+  chosenCopiesOf,
+  COPIES_WITH_SPARE,
+  DEFAULT_MIN_COPIES,
+  hasDefaultMinimum,
+} from "../../volumes/core/spare.ts";
 import { afterComparison, afterError, afterSwitch, isDisputed } from "./disputes.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
 import { ASSUMED_BYTES, type MirrorSettings } from "./mirror_settings.ts";
@@ -50,7 +56,7 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
  */
 export function setCopies(
   primary: Primary,
-  { wanted, snapshots, requested, sizeBytes: given }: MirrorSettings,
+  { wanted, defaultsFor, snapshots, requested, sizeBytes: given }: MirrorSettings,
 ): Update {
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
@@ -64,6 +70,7 @@ export function setCopies(
     const turnsMirrorsOn = wanted > 1 && (current.mirroring ?? PLAIN).wanted === 1;
     return amend(primary, {
       wanted,
+      defaultsFor,
       snapshots,
       requested,
       ...sizes,
@@ -83,21 +90,48 @@ export function setOwnSize(primary: Primary, sizeBytes: number): Update {
 
 /**
  * Sets a volume's `minCopies`, the number of copies that must have each write. An increase is rejected unless
- * that many copies are in sync, so the guarantee holds from the moment it is stored.
+ * that many copies are in sync, so the guarantee holds from the moment it is stored. The minimum is the
+ * owner's choice, so the volume no longer has a spare.
  */
 export function setMinCopies(
   primary: Primary,
   fields: Pick<Mirroring, "minCopies" | "requestedMin">,
 ): Update {
   return (current) => {
-    const next = amend(primary, fields)(current);
+    const chosen = { wanted: chosenCopiesOf(current.mirroring), defaultsFor: undefined };
+    const next = amend(primary, { ...fields, ...chosen })(current);
     return minCopiesOf(next) > minCopiesOf(current) ? ifEnough(next) : next;
   };
 }
 
 /**
+ * Gives a volume with the default minimum a spare, or takes the spare away. The minimum stays as it is.
+ * Rejected if the owner has set a minimum in the meantime.
+ */
+export function setSpare(primary: Primary, hasSpare: boolean): Update {
+  return (current) => {
+    if (!hasDefaultMinimum(current.mirroring)) return undefined;
+    const defaultsFor = chosenCopiesOf(current.mirroring);
+    return amend(primary, { wanted: hasSpare ? COPIES_WITH_SPARE : defaultsFor, defaultsFor })(current);
+  };
+}
+
+/**
+ * Puts the default minimum in force. Rejected unless the spare is in sync too, because the loss of one mirror
+ * would otherwise stop the volume's workloads.
+ */
+export function raiseDefaultMinimum(primary: Primary): Update {
+  return (current) => {
+    const { mirroring } = current;
+    const count = Math.min(mirrorsInSync(current).length + 1, mirroring?.wanted ?? 1);
+    if (!hasDefaultMinimum(mirroring) || count < COPIES_WITH_SPARE) return undefined;
+    return amend(primary, { minCopies: DEFAULT_MIN_COPIES, defaultsFor: chosenCopiesOf(mirroring) })(current);
+  };
+}
+
+/**
  * Returns the update of a volume's replicated state that lowers `minCopies` to `count`, on an operator's
- * decision. Any node may propose it, not only the primary.
+ * decision. Any node may propose it, not only the primary. A default minimum remains a default.
  */
 export function lowerMinCopies(count: number): Update {
   return (current) =>

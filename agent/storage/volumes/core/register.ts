@@ -118,8 +118,14 @@ export interface Register {
 
 /** The settings and copies of a volume that is, was, or is about to be mirrored. */
 export interface Mirroring {
-  /** Number of copies that the volume should have. 1 means no mirrors. */
+  /** Number of copies that the volume should have, including a spare. 1 means no mirrors. */
   wanted: number;
+  /**
+   * The number of copies that the owner chose, if the owner set no minimum. `wanted` and `minCopies` are then
+   * defaults, which the cluster adapts to its nodes. Read it with the functions of spare.ts. If a node that
+   * runs version 0.5.0 drops this field, `wanted` and `minCopies` stay in force as if the owner had set them.
+   */
+  defaultsFor?: number;
   /** Whether the volume should be a disk image even without mirrors, so that it supports snapshots. */
   snapshots?: boolean;
   /**
