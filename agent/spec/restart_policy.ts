@@ -30,6 +30,11 @@ export function parseRestart(text: string): RestartPolicy {
   return { mode, maxRestarts };
 }
 
+/** Returns whether a service has no restart policy, and so is not restarted after a failure. */
+export function runsOnce({ restart }: { restart: string }): boolean {
+  return restart === "" || restart === "no";
+}
+
 /**
  * Outcome of a workload that has ended permanently: `completed` after exit code 0, `failed` after a failure that its restart policy
  * does not retry.

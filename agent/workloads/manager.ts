@@ -21,6 +21,7 @@ import {
   stopInPlace,
   stopVolumeUsers,
 } from "./interruptions.ts";
+import { makeExitFinal } from "./final_exit.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
@@ -206,6 +207,11 @@ export class WorkloadManager implements AsyncDisposable {
       await engine.setLabels(workload.id, backupLabels(policy));
       workload.changeBackups(policy, plan);
     });
+  }
+
+  /** Makes the next exit of a replica's program final; see {@linkcode makeExitFinal}. */
+  makeExitFinal(workload: Workload): Promise<void> {
+    return makeExitFinal(this.#context, workload);
   }
 
   /** Changes which host paths a workload mounts; see {@linkcode changeSources}. */

@@ -6,6 +6,7 @@ import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { pendingDependency } from "./boot_order.ts";
 import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
+import { EXIT_KILLED, isFinalExit } from "./final_exit.ts";
 import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
@@ -27,8 +28,6 @@ import { Workload } from "./workload.ts";
  */
 export const RETRY_MS = 1_000;
 
-/** Exit code of a process that was killed by SIGKILL. */
-const EXIT_KILLED = 137;
 const INTERRUPTED = "interrupted, for example by a reboot";
 
 /**
@@ -115,7 +114,10 @@ export class Supervisor {
     workload.record = { ...record, failures, exitCode, exitReason };
     // If the agent terminated the process because the workload was unhealthy, ignore the exit code.
     const runEnd = { exitCode: isUnhealthy ? undefined : ending.exitCode, failures };
-    const isFinal = runEnd.exitCode !== undefined && this.#runsOnce(workload);
+    const isFinal = runEnd.exitCode !== undefined &&
+      await isFinalExit(this.#context, workload, runEnd.exitCode);
+    // A removal does not wait for the workload's queue before it changes the phase.
+    if (workload.phase === "stopping") return;
     const outcome = outcomeOf(isFinal ? { mode: "no" } : workload.spec.restart, runEnd);
     if (!isUnhealthy && outcome !== "completed") workload.crashes++;
     if (outcome !== undefined) {
@@ -132,14 +134,6 @@ export class Supervisor {
     this.#context.emit("exited", id, exit);
     this.#restartIn(workload, delayMs);
     void this.#context.syncRoutes(); // Do not await the route update, because the workload's restart is queued behind the current operation.
-  }
-
-  /**
-   * Whether a workload must not be restarted because it is a replica without a restart policy that is still
-   * being rolled out. It may be a database migration, which must not run twice.
-   */
-  #runsOnce({ id, record: { request: { restart, replica } } }: Workload): boolean {
-    return restart === "" && replica !== undefined && this.#context.options.isRollingOut(id, replica);
   }
 
   /**

@@ -271,6 +271,17 @@ export class Workload {
     };
   }
 
+  /** From now on, the replica is not restarted after its program exits. */
+  makeExitFinal(): void {
+    const { request } = this.record;
+    this.record = {
+      ...this.record,
+      request: { ...request, replica: { ...request.replica!, exitIsFinal: true } },
+    };
+    this.version++;
+    this.#changed(this);
+  }
+
   setHealth(health: WorkloadHealth): void {
     this.health = health;
     this.probationMs = 0;

@@ -49,7 +49,7 @@ Deno.test("a Compose file becomes spawn requests of an application", async () =>
   assert.equal(db.health!.intervalMs, 90_000);
   assert.match(
     notes.join("\n"),
-    /^without a restart policy, .*: db\nwithout mem_limit or .*: web, db\nunlike in Docker, .*$/,
+    /^without mem_limit or .*: web, db\nunlike in Docker, .*$/,
   );
 });
 

@@ -21,10 +21,6 @@ export function noteDefaults(
     if (names.length > 0) detail(`${text}: ${names.join(", ")}`);
   };
   add(
-    "without a restart policy, a service is restarted if it fails after its deploy, and counts as completed if it exits with code 0",
-    ({ restart }) => restart === "",
-  );
-  add(
     "without mem_limit or mem_reservation, a service may use up to half of the node's memory",
     (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
   );

@@ -45,10 +45,6 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
   covers: ({ fact, docker, hypercore }) =>
     fact === "environment" && hypercore.replace("OF_IMAGE=1 | ", "") === docker,
 }, {
-  note: "without a restart policy, a service is restarted if it fails after its deploy",
-  covers: ({ service, fact, docker }, steps) =>
-    fact === "process" && docker === "absent" && steps.at(-1)!.crash === service,
-}, {
   note: "anonymous volumes are used again after down",
   covers: ({ fact }, steps) =>
     fact.startsWith("data /declared/") &&

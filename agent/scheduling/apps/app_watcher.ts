@@ -1,3 +1,4 @@
+import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -6,15 +7,17 @@ import type { AppController } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
 import { DependencyWatch } from "./core/dependency_watch.ts";
 import type { ReplicaBackups } from "./replica_backups.ts";
+import { adjustExits } from "./replica_exits.ts";
 
 export interface AppWatcherOptions {
   store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "rulesOf" | "watch">;
   controller: Pick<AppController, "wake">;
   replicaBackups: Pick<ReplicaBackups, "adjust">;
   core: Pick<ClusterCore, "serve" | "replicas" | "rulesChanged">;
-  manager: Pick<WorkloadManager, "endBackoff">;
+  manager: Pick<WorkloadManager, "endBackoff" | "list" | "makeExitFinal">;
   driver: Pick<CoreDriver, "input">;
   local: Pick<LocalNode, "changed">;
+  log: Log;
 }
 
 /**
@@ -41,6 +44,7 @@ export class AppWatcher {
     for (const application of store.names) {
       this.#route(application);
       replicaBackups.adjust(application);
+      adjustExits(application, this.#options);
     }
   }
 
@@ -110,6 +114,7 @@ export class AppWatcher {
     const { controller, replicaBackups } = this.#options;
     controller.wake(application);
     replicaBackups.adjust(application);
+    adjustExits(application, this.#options);
     for (const listener of this.#listeners) listener(application);
     for (const resolve of this.#waiting.get(application) ?? []) resolve();
     this.#waiting.delete(application);

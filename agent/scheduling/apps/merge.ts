@@ -8,6 +8,7 @@ import type { Merge, Service, ServiceRelease, SharedData } from "../../../proto/
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { commonDirectory, writtenDirectories } from "../../spec/directories.ts";
+import { runsOnce } from "../../spec/restart_policy.ts";
 import { applicationAddresses } from "./check_application.ts";
 import { sharesMounts } from "./core/start_plan.ts";
 import { isStoppedInPlace, type Observed } from "./core/problems.ts";
@@ -121,11 +122,6 @@ export function sideJobs(
     runsOnce({ restart }) && health === undefined && Object.keys(ports).length + publish.length === 0;
   return services.filter(({ template }) => mayBeJob(template!)).map(({ name }) => name)
     .filter((name) => chosen.includes(name) && !running.includes(name) && !needed.includes(name));
-}
-
-/** Returns whether a service has no restart policy, and so is not restarted after a failure. */
-export function runsOnce({ restart }: Pick<VmSpawnRequest, "restart">): boolean {
-  return restart === "" || restart === "no";
 }
 
 /** Returns the paths to which a workload can write. A path inside a volume begins with "the volume NAME". */

@@ -292,7 +292,7 @@ export function openApps(options: AppsOptions): Apps {
     }),
   );
   const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
-  const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local });
+  const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local, log });
   watcher.listen((application) => appStates.trackDowntimes(application));
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
   const rollouts = { store, core, states, watcher, urls, manager, protections };
@@ -467,6 +467,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "application backup"),
         ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
         pullPolicy: "free",
+        allowsSharedWrites: "free",
         ...all("refused", "takeOver pendingPaths pendingGrants"),
       }),
       rules(ApplicationSchema, {
@@ -479,10 +480,10 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
         ...all("nested", "template dependsOn declaredBackup"),
-        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst startFirst sticky externalVolumes"),
         ...all("free", "declaredCopies declaredReplicas"),
         ...all("free", "excludedFolders privateLabels"),
-        isListed: "refused",
+        ...all("refused", "isListed exitIsFinal"),
       }),
       // The project's files are stored with a deployment. A token with a limited scope may send any values in
       // these fields, because only the command `checkout` reads them, and that command treats them as
@@ -502,7 +503,10 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         revision: "free",
         choices: "nested",
       }),
-      rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
+      rules(ScaleRequestSchema, {
+        application: ownApplication,
+        ...all("free", "replicas allowsSharedWrites"),
+      }),
       rules(RestartAppRequestSchema, {
         application: ownApplication,
         ...all("free", "service furtherServices graceMs"),

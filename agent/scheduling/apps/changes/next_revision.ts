@@ -8,12 +8,13 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
 import { checkHostRole, checkPinnedImage } from "../../../spec/host/host_privileges.ts";
+import { runsOnce } from "../../../spec/restart_policy.ts";
 import { AppCopies } from "../app_copies.ts";
 import { projectContent } from "../app_projects.ts";
 import { refusal } from "../check_application.ts";
 import { isSameCopies } from "../core/copies.ts";
 import { type InheritedNames, withHostnames } from "../core/host_names.ts";
-import { runsOnce } from "../merge.ts";
+import { withFinalExits } from "../core/final_exits.ts";
 import { changesBetween, isNoChange } from "../core/plan.ts";
 import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
 import { isSameBackups, withBackups } from "../core/service_groups.ts";
@@ -61,7 +62,9 @@ export function nextRevision(
   const copies = asked === 1 ? 0 : asked;
   const bases = current?.bases ?? [];
   const earlier = bases.flatMap((base) => base.services);
-  const services = new AppCopies(name, context).apply(withBackups(named, backup), {
+  const isDeployed = (service: string) => next.deployed !== undefined && next.isChosen?.(service) !== false;
+  const configured = withFinalExits(withBackups(named, backup), { earlier, isDeployed });
+  const services = new AppCopies(name, context).apply(configured, {
     copies: asked ?? 0,
     earlier: [...earlier, ...current?.survivors ?? []],
   });
@@ -69,6 +72,7 @@ export function nextRevision(
     core.replicas(name).filter(({ workload }) => workload.status === "failed")
       .map(({ workload }) => workload.id),
   );
+  for (const id of current?.rollout?.failedIds ?? []) ended.add(id);
   const observed = observe(core.replicas(name), current?.rollout);
   for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
     const isLost = isStoppedInPlace(id, observed) && !observed.instances.get(id)?.isLive;

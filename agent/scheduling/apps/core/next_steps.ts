@@ -13,6 +13,7 @@ import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { hasReason } from "../../../spec/state_reasons.ts";
+import { failedForGood } from "./final_exits.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -83,6 +84,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
     suspendedIds: before?.suspendedIds,
+    failedIds: before?.failedIds,
     ...before?.phase !== "done" && { addedIds: before?.addedIds, drainedIds: before?.drainedIds },
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
@@ -140,7 +142,7 @@ function roll(situation: Situation): AppStep[] {
     const { id, release: { service } } = replica;
     if (isOver(situation, replica)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (instances.has(id) || rollout.suspendedIds.includes(id)) continue;
+    if (instances.has(id) || staysDown(situation, id)) continue;
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.rollOut(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
@@ -202,7 +204,7 @@ function awaitsDependency(
   situation: Situation,
   { replica, desired }: { replica: DesiredReplica; desired: readonly DesiredReplica[] },
 ): boolean {
-  const { instances, rollout, memory, nowMs } = situation;
+  const { instances, memory, nowMs } = situation;
   const { dependsOn } = replica.release.service!;
   if (dependsOn.length === 0) return false;
   const replicas = desired.flatMap(({ id, release }) => {
@@ -210,7 +212,7 @@ function awaitsDependency(
     const instance = instances.get(id);
     if (instance?.isLive) return { service, state: instance.workload };
     const isExpected = instance === undefined
-      ? !hasCompleted(situation, id) && !rollout.suspendedIds.includes(id)
+      ? !hasCompleted(situation, id) && !staysDown(situation, id)
       : failoverOf(instance.workload).failsOver;
     return isExpected ? { service } : [];
   });
@@ -255,7 +257,7 @@ function keep(
     : [];
   for (const replica of desired) {
     const { id } = replica;
-    if (instances.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
+    if (instances.has(id) || hasCompleted(situation, id) || staysDown(situation, id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
     if (isHalted && mayBeOutdated) continue;
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
@@ -279,6 +281,7 @@ function keep(
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isStoppedInPlace(id, observed));
+  const failedIds = failedForGood(situation, desired);
   const started = unstarted.filter((id) => instances.has(id));
   if (started.length > 0) {
     const addedIds = rollout.addedIds.filter((id) => !started.includes(id));
@@ -290,6 +293,8 @@ function keep(
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
   } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
     steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
+  } else if (failedIds.join() !== rollout.failedIds.join()) {
+    steps.push({ kind: "write", rollout: { ...rollout, failedIds } });
   } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
     const left = neverHealthy(situation);
     if (left.length < rollout.neverHealthy.length) {
@@ -297,6 +302,11 @@ function keep(
     }
   }
   return steps;
+}
+
+/** Returns whether a missing replica must not start, because an operator had stopped it or it had failed for good. */
+function staysDown({ rollout }: Situation, id: string): boolean {
+  return rollout.suspendedIds.includes(id) || rollout.failedIds.includes(id);
 }
 
 /**

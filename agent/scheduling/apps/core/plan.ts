@@ -19,6 +19,7 @@ import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { declaredCopies } from "./copies.ts";
+import { AFTER_EXIT_FIELD, becomesFinal } from "./final_exits.ts";
 import { replicaCount } from "./releases.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
@@ -36,7 +37,11 @@ export function changesBetween(
     const { name } = release.service!;
     const earlier = known.get(name);
     known.delete(name);
-    const fields = [...fieldChanges(earlier?.service, release.service!), ...nodeChanges(earlier, release)];
+    const fields = [
+      ...fieldChanges(earlier?.service, release.service!),
+      ...exitChanges(earlier?.service, release.service!),
+      ...nodeChanges(earlier, release),
+    ];
     return create(ServiceChangeSchema, { service: name, action: actionOf(earlier, release, fields), fields });
   });
   const removed = [...known.keys()].map((service) =>
@@ -53,12 +58,14 @@ function actionOf(
   if (before === undefined) return "create";
   const others = fields.filter(({ field }) =>
     ![
+      AFTER_EXIT_FIELD,
       "backup",
       "is_listed",
       "nodes",
       "private_labels",
       "pull_policy",
       "pull_refresh_seconds",
+      "start_first",
       "stop_first",
       "update_parallelism",
       "update_delay_ms",
@@ -71,6 +78,13 @@ function actionOf(
   }
   if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "recreate";
   return fields.length > 0 ? "configure" : "keep";
+}
+
+function exitChanges(before: Service | undefined, after: Service): FieldChange[] {
+  if (!becomesFinal(before, after)) return [];
+  return [
+    create(FieldChangeSchema, { field: AFTER_EXIT_FIELD, before: "restarted", after: "not restarted" }),
+  ];
 }
 
 function nodeChanges(...releases: [ServiceRelease | undefined, ServiceRelease]): FieldChange[] {
@@ -111,9 +125,8 @@ function settingsOf(service: Service): Record<string, string> {
     ...service.template!.homeTie && { tied_to: service.template!.homeTie.node },
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
-    if (!["name", "replicas", "is_disabled", "home_tie"].includes(name) && !name.startsWith("declared_")) {
-      settings[name] = textOf(value);
-    }
+    const isOmitted = ["name", "replicas", "is_disabled", "home_tie", "exit_is_final"].includes(name);
+    if (!isOmitted && !name.startsWith("declared_")) settings[name] = textOf(value);
   }
   if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
   if ("private_labels" in settings) {
@@ -232,6 +245,7 @@ function declared({ services }: AppRevision): ServiceRelease[] {
       backup: service.declaredBackup,
       volumeCopies: declaredCopies(service),
     };
-    return { ...release, replicaIds: [], nodes: [], service: { ...service, template, isListed: undefined } };
+    const settings = { ...service, template, isListed: undefined, exitIsFinal: false };
+    return { ...release, replicaIds: [], nodes: [], service: settings };
   });
 }

@@ -488,6 +488,7 @@ export function replicaRequest(
       isGlobal: service.isGlobal,
       hasDefaultHostname: hostname !== undefined,
       sticky: service.sticky,
+      exitIsFinal: service.exitIsFinal,
       revision,
       sharers: sharers.map(({ name }) => name),
       healthIsOptional,

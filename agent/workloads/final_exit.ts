@@ -1,0 +1,55 @@
+/**
+ * A replica without a restart policy is not restarted after its program exits, as in Compose. It does start
+ * again if anything else has ended its process. See docs/reference/workloads.md.
+ *
+ * @module
+ */
+
+import { volumeNames } from "../spec/mounts.ts";
+import { OOM_REASONS } from "../spec/resources.ts";
+import type { WorkloadContext } from "./context.ts";
+import { requestLabels } from "./labels.ts";
+import type { Workload } from "./workload.ts";
+
+/** Exit code of a process that was killed by SIGKILL. */
+export const EXIT_KILLED = 137;
+
+/** Reports whether a workload is a replica without a restart policy that must not run again after this exit. */
+export async function isFinalExit(
+  context: WorkloadContext,
+  workload: Workload,
+  exitCode: number,
+): Promise<boolean> {
+  const { restart, replica } = workload.record.request;
+  if (restart !== "" || replica === undefined) return false;
+  // The rollout fails instead, however the process has ended. The replica may be a database migration.
+  if (context.options.isRollingOut(workload.id, replica)) return true;
+  if (!replica.exitIsFinal || context.isShuttingDown) return false;
+  return exitCode !== EXIT_KILLED || !await wasKilledByNode(context, workload);
+}
+
+/**
+ * Reports whether the node has sent the SIGKILL that ended a workload's process: because the node's memory was
+ * full, the lease on a volume expired, or the container's shim died.
+ */
+async function wasKilledByNode({ options }: WorkloadContext, workload: Workload): Promise<boolean> {
+  const { id, oomReason, spec: { mounts }, record: { request } } = workload;
+  if (oomReason !== undefined) return oomReason === OOM_REASONS.node;
+  // The watchdog that enforces leases leaves no trace, so it counts as the sender for all mirrored volumes.
+  // The request tells of mirrors while the agent is starting, and has not opened the volumes yet.
+  const asksForMirrors = request.volumeCopies > 1 && volumeNames(mounts).length > 0;
+  if (asksForMirrors || options.volumes.areMirrored(mounts)) return true;
+  // The task of an exited program stays until the agent deletes it. Only a dead shim takes the task along.
+  const container = await options.engine.get(id).catch(() => undefined); // the call fails if containerd is unreachable
+  return container?.status === "no-task";
+}
+
+/** Makes the next exit of a replica's program final. The replica keeps running. */
+export function makeExitFinal({ queue, options }: WorkloadContext, workload: Workload): Promise<void> {
+  return queue.run(workload.id, async () => {
+    const { isComplete, request } = workload.record;
+    if (!isComplete || workload.phase === "stopping" || request.replica?.exitIsFinal !== false) return;
+    workload.makeExitFinal();
+    await options.engine.setLabels(workload.id, requestLabels(workload.record.request));
+  });
+}
