@@ -15,6 +15,7 @@ services:
     depends_on:
       db:
         condition: service_healthy
+    restart: unless-stopped
     healthcheck:
       test: wget -q -O /dev/null http://127.0.0.1:8080/
       interval: 5s
@@ -28,6 +29,7 @@ services:
       POSTGRES_PASSWORD: *password
     volumes:
       - data:/var/lib/postgresql/data
+    restart: unless-stopped
     healthcheck:
       test: pg_isready -h 127.0.0.1
       interval: 5s

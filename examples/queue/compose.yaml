@@ -25,6 +25,7 @@ services:
     image: example/redis:1
     command: redis-server --dir /data --appendonly yes --protected-mode no
     volumes: [jobs:/data]
+    restart: unless-stopped
     healthcheck:
       test: redis-cli ping
       interval: 5s

@@ -7,6 +7,7 @@ services:
       - ./public:/srv/site:ro
     ports:
       - { published: 8083, target: 80, app_protocol: http }
+    restart: unless-stopped
     healthcheck:
       test: wget -q -O /dev/null http://127.0.0.1/
       interval: 5s

@@ -18,7 +18,8 @@ import { callContext, clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { fake } from "../support/fake.ts";
 
 async function deploy(node: TestNode, name: string, imageRef: string): Promise<void> {
-  const template = { imageRef, memory: 64, ports: { 80: 80 }, health: { test: ["CMD", "true"] } };
+  const health = { test: ["CMD", "true"] };
+  const template = { imageRef, memory: 64, ports: { 80: 80 }, health, restart: "always" };
   const application = fromJson(ApplicationSchema, { name, services: [{ name: "web", template }] });
   await Array.fromAsync(clientOf(node, AppService).deploy({ application }));
 }

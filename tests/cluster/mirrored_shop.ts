@@ -84,6 +84,7 @@ export class MirroredShop implements AsyncDisposable {
     const template = {
       imageRef,
       memory: 64,
+      restart: "on-failure",
       mounts,
       volumeCopies: 2,
       volumeMinCopies: this.minCopies,

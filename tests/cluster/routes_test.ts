@@ -62,7 +62,8 @@ class ProbedProxy extends FakeProxy {
 function service(name: string, route: { path: string; allow?: string[] }, changes = {}) {
   const routing = { port: 80, routes: [{ domain: "a.test", ...route }] };
   const health = { test: ["CMD", "true"] };
-  return { name, template: { imageRef: "web:1", memory: 64, node: "n1", health, routing, ...changes } };
+  const template = { imageRef: "web:1", memory: 64, node: "n1", restart: "always", health, routing };
+  return { name, template: { ...template, ...changes } };
 }
 
 async function problemOf(events: AsyncIterable<RolloutEvent>): Promise<string> {
