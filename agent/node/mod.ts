@@ -272,6 +272,7 @@ export async function startNode(
     endWorkloads,
     async shutDown() {
       cluster.events.emit(config.nodeName, { case: "member", value: SHUTDOWN_EVENT }, { isShared: true });
+      storage.beginShutdown();
       // Start storing the failback feature's note that this node is shutting down. Await that write only at
       // the end, so that a slow disk does not delay moving the workloads.
       const noted = scheduling.failback.noteShutdown();

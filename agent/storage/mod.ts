@@ -185,7 +185,12 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
   prepareJoin(): Promise<() => Promise<void>>;
   /** Periodically deletes unused images and the data left by failed moves, until the agent stops. */
   collectGarbage(options: { everyMs: number; makeSpace: () => Promise<void> }): void;
-  /** Unmounts the mirrored volumes after their workloads have stopped. Never throws. */
+  /** Announces that the machine shuts down, before its workloads stop. */
+  beginShutdown(): void;
+  /**
+   * Unmounts the mirrored volumes after their workloads have stopped, and waits until no other node needs this
+   * node's copies or votes. Never throws.
+   */
   shutDown(): Promise<void>;
 }
 
@@ -316,6 +321,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       }, everyMs);
       stack.adopt(timer, clearInterval);
     },
+    beginShutdown: () => mirrors.beginShutdown(),
     shutDown: () => mirrors.shutDown(),
   };
 }

@@ -46,7 +46,12 @@ export class CopyFiles {
    * nothing changes in between.
    */
   readonly lock = new KeyedLock();
-  /** Whether the machine is shutting down, so that no copy may be exported over NBD to a primary any more. */
+  /**
+   * Whether the machine is shutting down. The copies still serve the mounts that use them, but no new mount
+   * or resync.
+   */
+  isDeparting = false;
+  /** Whether the shutdown has closed the NBD exports, so that no copy may be exported to a primary any more. */
   isShutDown = false;
   readonly #options: CopyFilesOptions;
   readonly #dir: string;
@@ -105,6 +110,7 @@ export class CopyFiles {
   async refusal(neededBytes: number): Promise<string | undefined> {
     const { blocks, isExcluded } = this.#options;
     if (isExcluded) return "it has the tag copies=no";
+    if (this.isDeparting) return "it is shutting down";
     const freeBytes = await this.freeBytes();
     if (neededBytes >= freeBytes) {
       return `${formatSize(neededBytes)} are needed, ${formatSize(freeBytes)} are free`;

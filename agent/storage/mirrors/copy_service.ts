@@ -47,6 +47,8 @@ export function copyService(
   };
   const outdated = ({ name }: Register) =>
     refusal(name, { action: "mirror", reason: "the caller is not its primary, or has removed this mirror" });
+  const shuttingDown = ({ name }: Register) =>
+    refusal(name, { action: "mirror", reason: "this node is shutting down" });
   const withMirror = <T>(
     copy: CopyReference | undefined,
     call: HandlerContext,
@@ -56,9 +58,7 @@ export function copyService(
     return files.lock.run(copyId, async () => {
       const value = await learn(copy);
       if (!admits(value, { caller: callerOf(call).nodeId, copyId })) throw outdated(value);
-      if (files.isShutDown) {
-        throw refusal(value.name, { action: "mirror", reason: "this node is shutting down" });
-      }
+      if (files.isShutDown) throw shuttingDown(value);
       const isOfVolume = files.list().some(({ id, volumeId }) => id === copyId && volumeId === value.id);
       if (!isOfVolume || !await files.has(copyId)) throw missingFile(copyId);
       return await work(files.get(copyId).mirror, value);
@@ -126,6 +126,8 @@ export function copyService(
     },
     open: ({ copy, ...request }, call) =>
       withMirror(copy, call, async (mirror, value) => {
+        // The primary reopens the exports of the remaining mirrors whenever it drops one.
+        if (files.isDeparting && !request.isContinued) throw shuttingDown(value);
         if (!request.isContinued) await refuseDiverged(mirror, { id: copy!.id, value });
         return await mirror.open(request, { host: host(), primaryHost: callerOf(call).host });
       }),
@@ -143,7 +145,11 @@ export function copyService(
       return { checksums: checksums as Uint8Array<ArrayBuffer> };
     },
     async inspect(copy, call) {
-      const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
+      const { stamp, ...report } = await withMirror(copy, call, (mirror, value) => {
+        // A primary inspects a mirror before it mounts with it or adds it, and so leaves this one out.
+        if (files.isDeparting) throw shuttingDown(value);
+        return mirror.inspect();
+      });
       return { ...report, stamp: stamp && encodeStamp(stamp) };
     },
     async track({ copy, ...request }, call) {
@@ -163,6 +169,7 @@ export function copyService(
       return { verdict: await witness.judge(value) };
     },
     getIdleTimes: async ({ ids }) => ({ idleMs: await idleTimes({ files }, ids) }),
+    depart: async (_, call) => ({ isNeeded: await held.dismiss(callerOf(call).nodeId) }),
     relieve({ holder }, call) {
       takeovers.relieve({ holder, witness: callerOf(call).nodeId });
       return {};

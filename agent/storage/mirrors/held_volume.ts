@@ -3,9 +3,10 @@ import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { untilTickMs } from "../../../runtime/lib/ticks.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
+import { stopInOrder } from "../../workloads/boot_order.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import { capacityOf, copiesOf, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
-import type { Register } from "../volumes/core/register.ts";
+import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
@@ -229,6 +230,39 @@ export class HeldVolume {
       await mount.abort();
       throw error;
     });
+  }
+
+  /**
+   * Makes the volume independent of a mirror whose machine shuts down. Drops the mirror if possible.
+   * Otherwise writes are about to block, so stops the workloads and unmounts the volume while the mirror can
+   * still take their last writes. The workloads restart once the volume can be mounted again.
+   */
+  async dismiss({ nodeId, nodeName }: MirrorCopy): Promise<void> {
+    const { manager, apps, note, log } = this.#context;
+    const { mount, mount: { name } } = this;
+    const warn = (message: string) => (error: unknown) =>
+      void log.warn(message, { volume: name, reason: reasonOf(error) });
+    if (await mount.dropMirrorOn(nodeId).catch(warn("cannot drop a mirror whose node shuts down"))) return;
+    const reason = `it needs its copy on node "${nodeName}", which shuts down`;
+    note(`the workloads of volume "${name}" are stopped, because ${reason}`);
+    this.#blocked = reason;
+    try {
+      await stopInOrder(manager.usersOf(name), {
+        dependenciesOf: (replica) => apps.dependenciesOf(replica),
+        stop: ({ id, spec }) =>
+          Promise.try(() =>
+            manager.interrupt(id, {
+              reason: `volume "${name}": ${reason}`,
+              graceMs: spec.stopGraceMs,
+              wakes: true,
+            })
+          ).catch(warn("cannot stop a workload before its volume is unmounted")),
+      });
+      await mount.flush();
+      await mount.close();
+    } finally {
+      this.#blocked = undefined;
+    }
   }
 
   /** Mounts the volume at its data directory. Throws `unavailable` if that is not possible now. */

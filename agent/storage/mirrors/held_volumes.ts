@@ -1,16 +1,18 @@
-import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
-import { hasImage } from "../volumes/core/mirroring.ts";
+import { FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
+import { hasImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
+import { takesPart } from "./departure.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Supervises the volumes that have mirror settings and whose primary copy is on this node. */
 export class HeldVolumes implements AsyncDisposable {
+  /** Whether this machine is shutting down, and so will unmount all volumes once their workloads have stopped. */
+  isShuttingDown = false;
   readonly #context: MirrorContext;
   /**
    * The supervised volumes, by name. A volume that another node has taken over stays here until it is
@@ -19,6 +21,8 @@ export class HeldVolumes implements AsyncDisposable {
   readonly #volumes = new Map<string, HeldVolume>();
   /** Operations that are still finishing for volumes that this node no longer supervises. */
   readonly #ending = new Set<Promise<void>>();
+  /** The running drops of mirrors and unmounts that the shutdown of a machine has caused. */
+  readonly #releases = new Set<{ volume: HeldVolume }>();
   /**
    * The timer that triggers the periodic work on all supervised volumes. It is started when the first volume
    * is added.
@@ -111,21 +115,42 @@ export class HeldVolumes implements AsyncDisposable {
     });
   }
 
-  /** Unmounts all volumes for a shutdown of the machine, after their workloads have stopped. Never throws. */
-  async shutDown(): Promise<void> {
+  /**
+   * Begins to make the volumes independent of another node, whose machine shuts down. Returns whether one of
+   * them still needs that node's copy or vote. Throws `unavailable` while the agent starts.
+   */
+  async dismiss(nodeId: string): Promise<boolean> {
+    const { directories, registers, nodeId: selfId } = this.#context;
+    if (!directories.hasJoined) {
+      throw new RuntimeError(
+        "unavailable",
+        "Cannot list the mounted volumes: this node is joining the cluster",
+      );
+    }
+    for (const value of registers.records.registers()) if (value.holder === selfId) this.follow(value);
+    const volumes = [...this.#volumes.values()].filter(({ mount }) => takesPart(mount.value, nodeId));
+    const needs = await Promise.all(volumes.map(async (volume) => {
+      const isMounted = await volume.mount.isMounted();
+      if (this.#releases.values().some((each) => each.volume === volume)) return true;
+      if (!isMounted || !volume.isHeld) return false;
+      // If this machine shuts down too, keep all copies in sync until the unmount. Any of them can then serve
+      // after the boot, without a comparison.
+      if (this.isShuttingDown) return true;
+      const mirror = mirrorsInSync(volume.mount.value).find((copy) => copy.nodeId === nodeId);
+      if (mirror !== undefined) void this.#release(volume, () => volume.dismiss(mirror));
+      return mirror !== undefined;
+    }));
+    return needs.includes(true);
+  }
+
+  /**
+   * Unmounts all volumes for a shutdown of the machine, after their workloads have stopped. Forces the
+   * unmounts when `deadline` aborts. Never throws.
+   */
+  async shutDown(deadline: AbortSignal): Promise<void> {
     this.#isClosed = true;
-    using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
     await Promise.all(
-      Array.from(
-        this.#volumes.values(),
-        (volume) =>
-          volume.shutDown(deadline.signal).catch((error) =>
-            this.#context.log.warn("cannot record the clean unmount of a volume", {
-              volume: volume.mount.name,
-              reason: reasonOf(error),
-            })
-          ),
-      ),
+      Array.from(this.#volumes.values(), (volume) => this.#release(volume, () => volume.shutDown(deadline))),
     );
   }
 
@@ -134,6 +159,21 @@ export class HeldVolumes implements AsyncDisposable {
     this.#isClosed = true;
     this.#ticks?.[Symbol.dispose]();
     await Promise.all([...this.#ending, ...this.#volumes.values().map((volume) => volume.end())]);
+  }
+
+  async #release(volume: HeldVolume, work: () => Promise<void>): Promise<void> {
+    const release = { volume };
+    this.#releases.add(release);
+    try {
+      await work();
+    } catch (error) {
+      this.#context.log.warn("cannot unmount a volume cleanly for a shutdown", {
+        volume: volume.mount.name,
+        reason: reasonOf(error),
+      });
+    } finally {
+      this.#releases.delete(release);
+    }
   }
 
   #forget(volume: HeldVolume): void {

@@ -10,8 +10,9 @@
 import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/disk_level.ts";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { BlockStore } from "../../../runtime/mirror/contract.ts";
+import { type BlockStore, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
@@ -32,6 +33,7 @@ import { copyService } from "./copy_service.ts";
 import { ResyncOrder } from "./core/resync_order.ts";
 import { eventsBetween } from "./core/events.ts";
 import { TakeoverQueue } from "./core/takeover_queue.ts";
+import { awaitDismissal } from "./departure.ts";
 import { keepFiles } from "./file_maintenance.ts";
 import { EligibleNodes, type GroupEligibility } from "./eligible_nodes.ts";
 import { HeldVolumes } from "./held_volumes.ts";
@@ -90,9 +92,11 @@ export interface Mirrors extends Feature {
    */
   outdatedVolumes(): string[];
   groups: VolumeGroups;
+  /** Makes other nodes that shut down wait until this node has unmounted its volumes in {@linkcode shutDown}. */
+  beginShutdown(): void;
   /**
    * Closes all mounts and NBD exports of volume copies for a shutdown of the machine, after the workloads
-   * have stopped. Never throws.
+   * have stopped. Keeps the exports as long as other nodes need them. Never throws.
    */
   shutDown(): Promise<void>;
 }
@@ -169,8 +173,13 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       reportChanges(context);
       maintenance = keepFiles(context, { follow, images });
     },
+    beginShutdown() {
+      held.isShuttingDown = true;
+    },
     async shutDown() {
-      await held.shutDown();
+      files.isDeparting = true;
+      using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
+      await Promise.all([held.shutDown(deadline.signal), awaitDismissal(context, deadline.signal)]);
       await files.shutDown().catch((error) =>
         log.warn("cannot close the copies of volumes", { reason: reasonOf(error) })
       );

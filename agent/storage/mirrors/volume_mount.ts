@@ -154,6 +154,13 @@ export class VolumeMount {
     return this.#mounted !== undefined;
   }
 
+  /** Returns whether the kernel has the file system mounted, which it also has just before and after {@linkcode isOpen}. */
+  async isMounted(): Promise<boolean> {
+    if (this.isOpen) return true;
+    return await this.#context.files.has(this.primary.copyId) &&
+      await this.copy.primary.fileSystem() !== undefined;
+  }
+
   /** The ext4 data mode that the next mount will use. */
   get wantedDataMode(): DataMode {
     return dataModeFor(this.name, this.#context.apps.writersOf(this.name).count);
@@ -310,6 +317,21 @@ export class VolumeMount {
       });
     }
     return state;
+  }
+
+  /**
+   * Continues without the mirror on a node that has asked for this, so no witness is needed. Returns false,
+   * and changes nothing, if `min_copies` requires that mirror.
+   */
+  dropMirrorOn(nodeId: string): Promise<boolean> {
+    return this.#turn.runExclusive(async () => {
+      const mirrors = mirrorsInSync(this.value);
+      const kept = mirrors.filter((mirror) => mirror.nodeId !== nodeId).map(({ id }) => id);
+      if (!this.isOpen || kept.length === mirrors.length) return true;
+      if (kept.length + 1 < minCopiesOf(this.value)) return false;
+      await this.#run(shrinkInSync(this.primary, kept), { isCleared: kept.length === 0 });
+      return true;
+    });
   }
 
   /**

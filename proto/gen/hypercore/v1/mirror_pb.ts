@@ -14,7 +14,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEifgoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0SFgoJc25hcHNob3RzGAUgASgISACIAQFCDAoKX3NuYXBzaG90cyI2ChFTZXRWb2x1bWVSZXNwb25zZRINCgVuYW1lcxgBIAMoCRISCgptaW5fY29waWVzGAIgASgNIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSI9CgxKdWRnZVJlcXVlc3QSLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIgCg1KdWRnZVJlc3BvbnNlEg8KB3ZlcmRpY3QYASABKAkiHwoQSWRsZVRpbWVzUmVxdWVzdBILCgNpZHMYASADKAkiJAoRSWRsZVRpbWVzUmVzcG9uc2USDwoHaWRsZV9tcxgBIAMoASIgCg5SZWxpZXZlUmVxdWVzdBIOCgZob2xkZXIYASABKAkiSwoQUHJvYmVDb3B5UmVxdWVzdBIUCgxuZWVkZWRfYnl0ZXMYASABKAESDwoHY29weV9pZBgCIAEoCRIQCghyZWNsYWltcxgDIAEoCCJ4ChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEhcKCnJvb21fYnl0ZXMYAiABKAFIAIgBARIVCg1yZXNlcnZlX2J5dGVzGAMgASgBEhMKC3Rha2VuX2J5dGVzGAQgASgBQg0KC19yb29tX2J5dGVzIrYBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCBIWCg53YW50c19vbmVfdHJpcBgKIAEoCBIUCgxpc19yZWFkX29ubHkYDyABKAgiYQoQT3BlbkNvcHlSZXNwb25zZRIMCgRwb3J0GAEgASgNEhMKC2lzX29uZV90cmlwGAogASgIEioKBnJlY2VudBgPIAEoCzIaLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMieQoMUmVjZW50V3JpdGVzEhAKCGJhY2tfZW5kGAEgASgJEjAKBnJhbmdlcxgCIAMoCzIgLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMuUmFuZ2UaJQoFUmFuZ2USDQoFZmlyc3QYASABKA0SDQoFY291bnQYAiABKA0icwoQVHJhY2tDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USEAoIYmFja19lbmQYAiABKAkSDgoGYml0bWFwGAMgASgJEhIKCmlzX3NldHRsZWQYBCABKAgibwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNEg4KBmJsb2NrcxgEIAMoDSIqChVDb3B5Q2hlY2tzdW1zUmVzcG9uc2USEQoJY2hlY2tzdW1zGAEgASgMIpkBChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoARIVCg1oYXNoZWRfYmxvY2tzGAQgASgBEhsKDmV4cG9ydF9mYWlsdXJlGBQgASgJSACIAQFCEQoPX2V4cG9ydF9mYWlsdXJlIl4KE0xpc3RDb3B5RGF0YVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIiYKFExpc3RDb3B5RGF0YVJlc3BvbnNlEg4KBmJsb2NrcxgBIAMoDSIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJImgKFUNvbnZlcnRWb2x1bWVzUmVxdWVzdBIrCgZtb3VudHMYASADKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Nb3VudBIOCgZjb3BpZXMYAiABKA0SEgoKbWluX2NvcGllcxgDIAEoDSIjChBBd2FpdFN5bmNSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkiJQoRQXdhaXRTeW5jUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkyxQIKDU1pcnJvclNlcnZpY2USRgoDU2V0Eh4uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVzcG9uc2USUgoHQ29tcGFyZRIiLmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2USUAoKR2V0RGVmYXVsdBIlLmh5cGVyY29yZS52MS5HZXREZWZhdWx0Q29waWVzUmVxdWVzdBobLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzEkYKClNldERlZmF1bHQSGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxobLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzMvwHCgtDb3B5U2VydmljZRJICgVQcm9iZRIeLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlc3BvbnNlEkwKCUF3YWl0U3luYxIeLmh5cGVyY29yZS52MS5Bd2FpdFN5bmNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkF3YWl0U3luY1Jlc3BvbnNlEkYKB0NvbnZlcnQSIy5oeXBlcmNvcmUudjEuQ29udmVydFZvbHVtZXNSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj0KBkNyZWF0ZRIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEkUKBE9wZW4SHS5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVzcG9uc2USVAoJQ2hlY2tzdW1zEiIuaHlwZXJjb3JlLnYxLkNvcHlDaGVja3N1bXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvcHlDaGVja3N1bXNSZXNwb25zZRJJCgdJbnNwZWN0EhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaIS5oeXBlcmNvcmUudjEuSW5zcGVjdENvcHlSZXNwb25zZRI/CgVUcmFjaxIeLmh5cGVyY29yZS52MS5UcmFja0NvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lElEKCExpc3REYXRhEiEuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENvcHlEYXRhUmVzcG9uc2USPgoHUHJlcGFyZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1JlbGVhc2USGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJACgVKdWRnZRIaLmh5cGVyY29yZS52MS5KdWRnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuSnVkZ2VSZXNwb25zZRI/CgdSZWxpZXZlEhwuaHlwZXJjb3JlLnYxLlJlbGlldmVSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEk8KDEdldElkbGVUaW1lcxIeLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1Jlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEifgoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0SFgoJc25hcHNob3RzGAUgASgISACIAQFCDAoKX3NuYXBzaG90cyI2ChFTZXRWb2x1bWVSZXNwb25zZRINCgVuYW1lcxgBIAMoCRISCgptaW5fY29waWVzGAIgASgNIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSI9CgxKdWRnZVJlcXVlc3QSLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIgCg1KdWRnZVJlc3BvbnNlEg8KB3ZlcmRpY3QYASABKAkiHwoQSWRsZVRpbWVzUmVxdWVzdBILCgNpZHMYASADKAkiJAoRSWRsZVRpbWVzUmVzcG9uc2USDwoHaWRsZV9tcxgBIAMoASIPCg1EZXBhcnRSZXF1ZXN0IiMKDkRlcGFydFJlc3BvbnNlEhEKCWlzX25lZWRlZBgBIAEoCCIgCg5SZWxpZXZlUmVxdWVzdBIOCgZob2xkZXIYASABKAkiSwoQUHJvYmVDb3B5UmVxdWVzdBIUCgxuZWVkZWRfYnl0ZXMYASABKAESDwoHY29weV9pZBgCIAEoCRIQCghyZWNsYWltcxgDIAEoCCJ4ChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEhcKCnJvb21fYnl0ZXMYAiABKAFIAIgBARIVCg1yZXNlcnZlX2J5dGVzGAMgASgBEhMKC3Rha2VuX2J5dGVzGAQgASgBQg0KC19yb29tX2J5dGVzIrYBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCBIWCg53YW50c19vbmVfdHJpcBgKIAEoCBIUCgxpc19yZWFkX29ubHkYDyABKAgiYQoQT3BlbkNvcHlSZXNwb25zZRIMCgRwb3J0GAEgASgNEhMKC2lzX29uZV90cmlwGAogASgIEioKBnJlY2VudBgPIAEoCzIaLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMieQoMUmVjZW50V3JpdGVzEhAKCGJhY2tfZW5kGAEgASgJEjAKBnJhbmdlcxgCIAMoCzIgLmh5cGVyY29yZS52MS5SZWNlbnRXcml0ZXMuUmFuZ2UaJQoFUmFuZ2USDQoFZmlyc3QYASABKA0SDQoFY291bnQYAiABKA0icwoQVHJhY2tDb3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USEAoIYmFja19lbmQYAiABKAkSDgoGYml0bWFwGAMgASgJEhIKCmlzX3NldHRsZWQYBCABKAgibwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNEg4KBmJsb2NrcxgEIAMoDSIqChVDb3B5Q2hlY2tzdW1zUmVzcG9uc2USEQoJY2hlY2tzdW1zGAEgASgMIpkBChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoARIVCg1oYXNoZWRfYmxvY2tzGAQgASgBEhsKDmV4cG9ydF9mYWlsdXJlGBQgASgJSACIAQFCEQoPX2V4cG9ydF9mYWlsdXJlIl4KE0xpc3RDb3B5RGF0YVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIiYKFExpc3RDb3B5RGF0YVJlc3BvbnNlEg4KBmJsb2NrcxgBIAMoDSIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJImgKFUNvbnZlcnRWb2x1bWVzUmVxdWVzdBIrCgZtb3VudHMYASADKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Nb3VudBIOCgZjb3BpZXMYAiABKA0SEgoKbWluX2NvcGllcxgDIAEoDSIjChBBd2FpdFN5bmNSZXF1ZXN0Eg8KB3ZvbHVtZXMYASADKAkiJQoRQXdhaXRTeW5jUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkyxQIKDU1pcnJvclNlcnZpY2USRgoDU2V0Eh4uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVzcG9uc2USUgoHQ29tcGFyZRIiLmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2USUAoKR2V0RGVmYXVsdBIlLmh5cGVyY29yZS52MS5HZXREZWZhdWx0Q29waWVzUmVxdWVzdBobLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzEkYKClNldERlZmF1bHQSGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxobLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzMsEICgtDb3B5U2VydmljZRJICgVQcm9iZRIeLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlc3BvbnNlEkwKCUF3YWl0U3luYxIeLmh5cGVyY29yZS52MS5Bd2FpdFN5bmNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkF3YWl0U3luY1Jlc3BvbnNlEkYKB0NvbnZlcnQSIy5oeXBlcmNvcmUudjEuQ29udmVydFZvbHVtZXNSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj0KBkNyZWF0ZRIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEkUKBE9wZW4SHS5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVzcG9uc2USVAoJQ2hlY2tzdW1zEiIuaHlwZXJjb3JlLnYxLkNvcHlDaGVja3N1bXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvcHlDaGVja3N1bXNSZXNwb25zZRJJCgdJbnNwZWN0EhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaIS5oeXBlcmNvcmUudjEuSW5zcGVjdENvcHlSZXNwb25zZRI/CgVUcmFjaxIeLmh5cGVyY29yZS52MS5UcmFja0NvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lElEKCExpc3REYXRhEiEuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuTGlzdENvcHlEYXRhUmVzcG9uc2USPgoHUHJlcGFyZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1JlbGVhc2USGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJACgVKdWRnZRIaLmh5cGVyY29yZS52MS5KdWRnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuSnVkZ2VSZXNwb25zZRI/CgdSZWxpZXZlEhwuaHlwZXJjb3JlLnYxLlJlbGlldmVSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEk8KDEdldElkbGVUaW1lcxIeLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1Jlc3BvbnNlEkMKBkRlcGFydBIbLmh5cGVyY29yZS52MS5EZXBhcnRSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkRlcGFydFJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -273,6 +273,38 @@ export const IdleTimesResponseSchema: GenMessage<IdleTimesResponse> = /*@__PURE_
   messageDesc(file_hypercore_v1_mirror, 11);
 
 /**
+ * @generated from message hypercore.v1.DepartRequest
+ */
+export type DepartRequest = Message<"hypercore.v1.DepartRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.DepartRequest.
+ * Use `create(DepartRequestSchema)` to create a new message.
+ */
+export const DepartRequestSchema: GenMessage<DepartRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 12);
+
+/**
+ * @generated from message hypercore.v1.DepartResponse
+ */
+export type DepartResponse = Message<"hypercore.v1.DepartResponse"> & {
+  /**
+   * Whether a volume of the called node still needs the caller's copy or vote.
+   *
+   * @generated from field: bool is_needed = 1;
+   */
+  isNeeded: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.DepartResponse.
+ * Use `create(DepartResponseSchema)` to create a new message.
+ */
+export const DepartResponseSchema: GenMessage<DepartResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 13);
+
+/**
  * @generated from message hypercore.v1.RelieveRequest
  */
 export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
@@ -289,7 +321,7 @@ export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
  * Use `create(RelieveRequestSchema)` to create a new message.
  */
 export const RelieveRequestSchema: GenMessage<RelieveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 12);
+  messageDesc(file_hypercore_v1_mirror, 14);
 
 /**
  * @generated from message hypercore.v1.ProbeCopyRequest
@@ -321,7 +353,7 @@ export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
  * Use `create(ProbeCopyRequestSchema)` to create a new message.
  */
 export const ProbeCopyRequestSchema: GenMessage<ProbeCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 13);
+  messageDesc(file_hypercore_v1_mirror, 15);
 
 /**
  * @generated from message hypercore.v1.ProbeCopyResponse
@@ -360,7 +392,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
  * Use `create(ProbeCopyResponseSchema)` to create a new message.
  */
 export const ProbeCopyResponseSchema: GenMessage<ProbeCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 14);
+  messageDesc(file_hypercore_v1_mirror, 16);
 
 /**
  * @generated from message hypercore.v1.OpenCopyRequest
@@ -407,7 +439,7 @@ export type OpenCopyRequest = Message<"hypercore.v1.OpenCopyRequest"> & {
  * Use `create(OpenCopyRequestSchema)` to create a new message.
  */
 export const OpenCopyRequestSchema: GenMessage<OpenCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 15);
+  messageDesc(file_hypercore_v1_mirror, 17);
 
 /**
  * @generated from message hypercore.v1.OpenCopyResponse
@@ -434,7 +466,7 @@ export type OpenCopyResponse = Message<"hypercore.v1.OpenCopyResponse"> & {
  * Use `create(OpenCopyResponseSchema)` to create a new message.
  */
 export const OpenCopyResponseSchema: GenMessage<OpenCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 16);
+  messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
  * @generated from message hypercore.v1.RecentWrites
@@ -456,7 +488,7 @@ export type RecentWrites = Message<"hypercore.v1.RecentWrites"> & {
  * Use `create(RecentWritesSchema)` to create a new message.
  */
 export const RecentWritesSchema: GenMessage<RecentWrites> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 17);
+  messageDesc(file_hypercore_v1_mirror, 19);
 
 /**
  * @generated from message hypercore.v1.RecentWrites.Range
@@ -478,7 +510,7 @@ export type RecentWrites_Range = Message<"hypercore.v1.RecentWrites.Range"> & {
  * Use `create(RecentWrites_RangeSchema)` to create a new message.
  */
 export const RecentWrites_RangeSchema: GenMessage<RecentWrites_Range> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 17, 0);
+  messageDesc(file_hypercore_v1_mirror, 19, 0);
 
 /**
  * @generated from message hypercore.v1.TrackCopyRequest
@@ -510,7 +542,7 @@ export type TrackCopyRequest = Message<"hypercore.v1.TrackCopyRequest"> & {
  * Use `create(TrackCopyRequestSchema)` to create a new message.
  */
 export const TrackCopyRequestSchema: GenMessage<TrackCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 18);
+  messageDesc(file_hypercore_v1_mirror, 20);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsRequest
@@ -545,7 +577,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
  * Use `create(CopyChecksumsRequestSchema)` to create a new message.
  */
 export const CopyChecksumsRequestSchema: GenMessage<CopyChecksumsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 19);
+  messageDesc(file_hypercore_v1_mirror, 21);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsResponse
@@ -562,7 +594,7 @@ export type CopyChecksumsResponse = Message<"hypercore.v1.CopyChecksumsResponse"
  * Use `create(CopyChecksumsResponseSchema)` to create a new message.
  */
 export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 20);
+  messageDesc(file_hypercore_v1_mirror, 22);
 
 /**
  * @generated from message hypercore.v1.InspectCopyResponse
@@ -601,7 +633,7 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
  * Use `create(InspectCopyResponseSchema)` to create a new message.
  */
 export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 21);
+  messageDesc(file_hypercore_v1_mirror, 23);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataRequest
@@ -628,7 +660,7 @@ export type ListCopyDataRequest = Message<"hypercore.v1.ListCopyDataRequest"> & 
  * Use `create(ListCopyDataRequestSchema)` to create a new message.
  */
 export const ListCopyDataRequestSchema: GenMessage<ListCopyDataRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 22);
+  messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
  * @generated from message hypercore.v1.ListCopyDataResponse
@@ -645,7 +677,7 @@ export type ListCopyDataResponse = Message<"hypercore.v1.ListCopyDataResponse"> 
  * Use `create(ListCopyDataResponseSchema)` to create a new message.
  */
 export const ListCopyDataResponseSchema: GenMessage<ListCopyDataResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 23);
+  messageDesc(file_hypercore_v1_mirror, 25);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -662,7 +694,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 24);
+  messageDesc(file_hypercore_v1_mirror, 26);
 
 /**
  * Describes the volumes that a new replica will need. The fields correspond to `mounts`, `volume_copies` and
@@ -692,7 +724,7 @@ export type ConvertVolumesRequest = Message<"hypercore.v1.ConvertVolumesRequest"
  * Use `create(ConvertVolumesRequestSchema)` to create a new message.
  */
 export const ConvertVolumesRequestSchema: GenMessage<ConvertVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 25);
+  messageDesc(file_hypercore_v1_mirror, 27);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncRequest
@@ -709,7 +741,7 @@ export type AwaitSyncRequest = Message<"hypercore.v1.AwaitSyncRequest"> & {
  * Use `create(AwaitSyncRequestSchema)` to create a new message.
  */
 export const AwaitSyncRequestSchema: GenMessage<AwaitSyncRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 26);
+  messageDesc(file_hypercore_v1_mirror, 28);
 
 /**
  * @generated from message hypercore.v1.AwaitSyncResponse
@@ -728,7 +760,7 @@ export type AwaitSyncResponse = Message<"hypercore.v1.AwaitSyncResponse"> & {
  * Use `create(AwaitSyncResponseSchema)` to create a new message.
  */
 export const AwaitSyncResponseSchema: GenMessage<AwaitSyncResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 27);
+  messageDesc(file_hypercore_v1_mirror, 29);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -917,6 +949,17 @@ export const CopyService: GenService<{
     methodKind: "unary";
     input: typeof IdleTimesRequestSchema;
     output: typeof IdleTimesResponseSchema;
+  },
+  /**
+   * Sent to a primary by a node whose machine shuts down, and repeated while that node is needed. The primary
+   * drops the caller's copies, and unmounts the volumes that cannot do without them.
+   *
+   * @generated from rpc hypercore.v1.CopyService.Depart
+   */
+  depart: {
+    methodKind: "unary";
+    input: typeof DepartRequestSchema;
+    output: typeof DepartResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_mirror, 1);
