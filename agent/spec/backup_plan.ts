@@ -26,8 +26,10 @@ export interface BackupPlan {
   everySeconds: number;
   /** Number of other nodes that store each backup. */
   stores: number;
-  /** Number of backups to retain per volume. */
+  /** Number of newest backups to retain per volume. */
   keep: number;
+  /** Number of days for which the last backup of each day is retained too. */
+  keepDaily: number;
 }
 
 /** Default values of a backup plan. */
@@ -35,6 +37,7 @@ export const DEFAULT_BACKUPS: Readonly<BackupPlan> = {
   everySeconds: 900,
   stores: 1,
   keep: 24,
+  keepDaily: 30,
 };
 
 /**
@@ -64,6 +67,11 @@ export function parseBackup(
     keep: inRange(given.keep || DEFAULT_BACKUPS.keep, {
       field: "backup.keep",
       min: 1,
+      max: MAX_KEPT_BACKUPS,
+    }),
+    keepDaily: inRange(given.keepDaily ?? DEFAULT_BACKUPS.keepDaily, {
+      field: "backup.keep_daily",
+      min: 0,
       max: MAX_KEPT_BACKUPS,
     }),
   };

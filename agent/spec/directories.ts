@@ -3,6 +3,7 @@ import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { isWithin, requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
+import { shellWord } from "../../runtime/lib/text.ts";
 import { entryFor } from "../../runtime/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
 import { belongsToNode } from "./host/system_paths.ts";
@@ -49,11 +50,13 @@ export function unprotectedPaths(services: readonly Service[], settled: readonly
 }
 
 /**
- * Returns the advice for a host path that is missing from offsite backups: how to include it, or to exclude
+ * Returns the advice for a host path that is missing from backups: how to include it, or to exclude
  * it explicitly.
  */
 export function howToSave(path: string): string {
-  return `"hypercore up --backup every=1h" includes the project's files, and "hypercore up --exclude-folder ${path}" leaves that path out`;
+  return `"hypercore up --backup every=1h" includes the project's files, and "hypercore up --exclude-folder ${
+    shellWord(path)
+  }" leaves that path out`;
 }
 
 /**

@@ -17,9 +17,9 @@ const NO_AUTOMATIC_RESTORE =
 /** Backup policy of a spawn request; zeros mean the defaults. */
 export type BackupFields = Omit<BackupPolicy, "$typeName" | "$unknown">;
 
-/** Parses a backup policy: `every=TIME[,stores=N][,keep=N]`. */
+/** Parses a backup policy: `every=TIME[,stores=N][,keep=N][,keep-daily=N]`. */
 export function parseBackupPolicy(text: string): BackupFields {
-  const policy = { everySeconds: 0, stores: 0, keep: 0 };
+  const policy: BackupFields = { everySeconds: 0, stores: 0, keep: 0 };
   for (const part of text.split(",")) {
     const [key] = part.split("=", 1);
     const value = part.slice(key.length + 1);
@@ -27,7 +27,8 @@ export function parseBackupPolicy(text: string): BackupFields {
     else if (key === "restore-after") throw new Error(NO_AUTOMATIC_RESTORE);
     else if (key === "stores") policy.stores = parseInteger(value, 1, MAX_BACKUP_STORES);
     else if (key === "keep") policy.keep = parseInteger(value, 1, MAX_KEPT_BACKUPS);
-    else throw new Error(`"${printable(key)}" is not one of every, stores and keep`);
+    else if (key === "keep-daily") policy.keepDaily = parseInteger(value, 0, MAX_KEPT_BACKUPS);
+    else throw new Error(`"${printable(key)}" is not one of every, stores, keep and keep-daily`);
   }
   if (policy.everySeconds === 0) throw new Error("every=TIME is missing, for example every=15m");
   return policy;

@@ -32,8 +32,10 @@ import { deleteFromBackups, type Deletion } from "./deletion.ts";
 import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
 import { deadlineOf, LateWork } from "./late_work.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
+import { countVanished, lostSnapshotsText } from "./lost_snapshots.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
+import type { RetentionPolicy } from "../../storage/backups/retention.ts";
 import { claimTarget, TargetRepository } from "./target_repository.ts";
 import { imageSnapshot, loadedVersions, type SavedImagesOptions, uploadImage } from "./saved_images.ts";
 import { savedRecords } from "./saved_records.ts";
@@ -45,6 +47,7 @@ import {
   type Mark,
   newestMark,
   nextLabel,
+  retainedIn,
   type Snapshot,
   tagOf,
 } from "./snapshots.ts";
@@ -99,6 +102,8 @@ export class Coordinator implements AsyncDisposable {
    */
   readonly #pending = new Map<string, number>();
   #latest: Attempt | undefined;
+  /** Number of clients that wait for a backup. Meanwhile a periodic backup counts as manual, because it may be theirs. */
+  #requests = 0;
   #polling: Promise<void> = Promise.resolve();
 
   constructor(options: CoordinatorOptions) {
@@ -122,6 +127,8 @@ export class Coordinator implements AsyncDisposable {
    */
   async backUp(signal?: AbortSignal): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
+    this.#requests++;
+    using _request = { [Symbol.dispose]: () => void this.#requests-- };
     let attempt = await this.#tryOnce(scope.signal);
     const first = attempt.number;
     for (;;) {
@@ -227,7 +234,8 @@ export class Coordinator implements AsyncDisposable {
       const part = duePart(known, beganMs);
       const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
       const pending = new Set(this.#pending.keys());
-      const written = await backUpCluster(this.#options, { ...options, late: this.#late, pending });
+      const isManual = this.#requests > 0;
+      const written = await backUpCluster(this.#options, { ...options, late: this.#late, pending, isManual });
       for (const name of pending.difference(written.pending)) this.#pending.delete(name);
       for (const name of written.pending.difference(pending)) this.#pending.set(name, number);
       progress = withCheck(withBackup(known, written), { damage: written.damage, part, nowMs: beganMs });
@@ -242,15 +250,16 @@ export class Coordinator implements AsyncDisposable {
         const isLocked = error instanceof RuntimeError && error.code === "conflict";
         if (!isLocked) problem = `expired offsite backups could not be deleted: ${reasonOf(error)}`;
       }
-      const { problems } = written.saved;
+      const { saved: { problems }, lostSnapshots } = written;
       if (problems.length > 0) {
+        const reasons = [...problems, ...lostSnapshots === undefined ? [] : [lostSnapshots]];
         const Failure = written.pending.size > 0 ? LateVolumes : RuntimeError;
-        throw new Failure("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
+        throw new Failure("failed", `Cannot complete the offsite backup: ${reasons.join("; ")}`);
       }
       // If the repository was damaged, check it again, because the damaged backups may have just expired.
       const damage = written.damage && await repository.check();
       progress = withCheck(progress, { damage, nowMs: beganMs });
-      if (damage !== undefined) problem = damageText(damage);
+      problem = damage === undefined ? lostSnapshots ?? problem : damageText(damage);
       await this.#record(known, { ...progress, attemptAtMs: BigInt(beganMs), failures: 0, problem });
       return written.saved;
     } catch (error) {
@@ -358,6 +367,8 @@ export interface ClusterBackupOptions {
   part?: number;
   /** Whether the offsite repository is known to be damaged, and must be repaired before the backup. */
   repairs: boolean;
+  /** Whether a client has requested the backup. */
+  isManual: boolean;
   /**
    * Lets the backup of an application continue in the background if it misses its deadline, and keeps that
    * backup's streams to the nodes open.
@@ -376,6 +387,8 @@ export interface WrittenBackup {
   saved: SavedCluster;
   /** Damage in the offsite repository that could not be repaired. */
   damage?: Damage;
+  /** Describes the earlier backups that lost snapshots have damaged or deleted, if there are any. */
+  lostSnapshots?: string;
 }
 
 /**
@@ -481,12 +494,22 @@ export async function backUpCluster(
   });
   const atMs = volumes.reduce((newestMs, each) => Math.max(newestMs, Number(each.atMs)), beganMs);
   const content = { records, volumes, images, workloads: [...workloads.values()], problems };
-  const written = await commit({ ...content, atMs: BigInt(atMs), everySeconds, keep, keepDaily }, {
+  const { saved, description } = await commit({
+    ...content,
+    atMs: BigInt(atMs),
+    everySeconds,
+    keep,
+    keepDaily,
+  }, {
     repository,
     snapshots,
     label,
+    isManual: options.isManual,
+    policy: settings,
   });
-  return { ...written, damage, pending };
+  const vanished = countVanished(before, knownLabel);
+  const lostSnapshots = lostSnapshotsText([...snapshots, description], { vanished, policy: settings });
+  return { label, saved, damage, lostSnapshots, pending };
 }
 
 /**
@@ -671,14 +694,17 @@ async function readEarlier(repository: TargetRepository, previous?: ClusterSnaps
   return previous && await repository.readCluster(previous.id);
 }
 
+/** Writes the description of a backup. Returns its content, and its snapshot as a listing would show it, but without an id. */
 async function commit(
   content: MessageInitShape<typeof SavedClusterSchema>,
-  { repository, snapshots, label }: {
+  { repository, snapshots, label, isManual, policy }: {
     repository: TargetRepository;
     snapshots: readonly Snapshot[];
     label: string;
+    isManual: boolean;
+    policy: RetentionPolicy;
   },
-): Promise<WrittenBackup> {
+): Promise<{ saved: SavedCluster; description: Snapshot }> {
   const saved = create(SavedClusterSchema, content);
   const parts = new Set([...saved.volumes, ...saved.images].map(({ snapshot }) => snapshot));
   const earlier = snapshots.filter((each) => parts.has(each.id) && tagOf(each, "backup") !== label);
@@ -696,7 +722,15 @@ async function commit(
     withImages,
     atMs: Number(saved.atMs),
     isComplete: saved.problems.length === 0,
+    isManual,
+    imageSnapshots: saved.images.map(({ snapshot }) => snapshot),
   };
-  await repository.writeCluster(saved, clusterTags(backup, earlier.map(({ id }) => id)));
-  return { label, saved };
+  const describe = (retained: number): Snapshot => ({
+    id: "",
+    tags: clusterTags({ ...backup, retained }, earlier.map(({ id }) => id)),
+  });
+  const retained = new Set(retainedIn([...snapshots, describe(0)], policy).map(({ label }) => label));
+  const description = describe(retained.size);
+  await repository.writeCluster(saved, description.tags);
+  return { saved, description };
 }

@@ -1,7 +1,13 @@
 /** Limits and defaults of offsite backups. */
 
+import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
+
 /** Default schedule and retention for a new offsite target. */
-export const DEFAULT_OFFSITE = { everySeconds: 3_600, keep: 24, keepDaily: 30 } as const;
+export const DEFAULT_OFFSITE = {
+  everySeconds: 3_600,
+  keep: DEFAULT_BACKUPS.keep,
+  keepDaily: DEFAULT_BACKUPS.keepDaily,
+} as const;
 /**
  * Maximum size of a target's credentials, and of its SSH key, in bytes. A request beyond the limit gets
  * `invalid_argument`.

@@ -34,7 +34,7 @@ import { Offsite } from "./offsite.ts";
 import { OffsiteRecords } from "./offsite_records.ts";
 import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
 import { Recovery } from "./recovery.ts";
-import { allUnprotectedPaths } from "./unprotected_paths.ts";
+import { allUnprotectedPaths } from "../../scheduling/apps/backups/unprotected_paths.ts";
 import { Uploader } from "./uploader.ts";
 
 /** Name of the directory for offsite backups, in the data directory. */
@@ -160,7 +160,7 @@ export function openOffsite(
         nodeName,
         offsite,
         offsiteRecords,
-        unprotected: () => allUnprotectedPaths(apps, volumeRecords.homes),
+        unprotected: () => allUnprotectedPaths({ store: apps, homes: volumeRecords.homes }),
         coordinator,
         recovery,
         network,

@@ -97,11 +97,13 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
     async backUp(request, context) {
       const { signal } = context;
       const other = coordinator.nodeId;
-      if (other === nodeId) return summaryOf(await coordinator.backUp(signal));
+      const unprotected = options.unprotected();
+      if (other === nodeId) return { ...summaryOf(await coordinator.backUp(signal)), unprotected };
       // Forward the call to the node that coordinates the offsite backups. Then fetch that node's records, so
       // that the backup status shown on this node includes the result.
-      return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
-        .finally(() => recordSync.catchUpAll(other));
+      const { atMs, volumes, images } = await network.client(OffsiteNodeService, other)
+        .coordinate(request, forwarded(context)).finally(() => recordSync.catchUpAll(other));
+      return { atMs, volumes, images, unprotected };
     },
     async restore({ volume, atMs, newName }, context) {
       const { signal } = context;

@@ -3,7 +3,15 @@ import { runCli } from "../../../cli/testing/run_cli.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
-import { mayWrite, newOwnership, resticFailure, shouldStopRetrying } from "./target_repository.ts";
+import { countVanished, lostSnapshotsText } from "./lost_snapshots.ts";
+import {
+  claimTarget,
+  mayWrite,
+  newOwnership,
+  resticFailure,
+  shouldStopRetrying,
+  type TargetRepository,
+} from "./target_repository.ts";
 import {
   backupsIn,
   clusterTags,
@@ -27,12 +35,27 @@ const S3 = {
 };
 
 /** Returns the snapshots of a backup with one volume. Their ids begin with the label. */
-function backup(label: string, { atMs = 0, isComplete = true, uses = [] as string[] } = {}): Snapshot[] {
+function backup(
+  label: string,
+  {
+    atMs = 0,
+    isComplete = true,
+    isManual = false,
+    retained = 0,
+    uses = [] as string[],
+    images = [] as string[],
+  } = {},
+): Snapshot[] {
+  const content = {
+    volumesAtMs: new Map([["db", atMs]]),
+    withImages: new Set<string>(),
+    imageSnapshots: images,
+  };
   return [
-    { id: `${label}-volume`, tags: ["volume=db", `backup=${label}`] },
+    { id: `${label}-volume`, tags: ["volume=db", "id=db", `backup=${label}`] },
     {
       id: `${label}-cluster`,
-      tags: clusterTags({ label, atMs, isComplete, volumesAtMs: new Map(), withImages: new Set() }, uses),
+      tags: clusterTags({ label, atMs, isComplete, isManual, retained, ...content }, uses),
     },
   ];
 }
@@ -152,6 +175,45 @@ Deno.test("retention keeps marks, daily and complete backups, and all that they 
     "1.5-cluster",
     "1.6-volume",
   ]);
+});
+
+Deno.test("periodic offsite backups displace a manual one only after 30 days", () => {
+  const expiredAfter = (days: number) =>
+    expiredSnapshots([
+      ...backup("1.1", { isManual: true }),
+      ...backup("1.2", { atMs: 1 }),
+      ...backup("1.3", { atMs: days * DAY_MS }),
+    ], { keep: 1, keepDaily: 0 }).filter((id) => id.endsWith("cluster"));
+  assert.deepEqual([30, 31].map(expiredAfter), [["1.2-cluster"], ["1.1-cluster", "1.2-cluster"]]);
+});
+
+Deno.test("each file that the target loses from snapshots/ is noticed", () => {
+  const snapshots = [
+    { id: "image", tags: ["image=sha256:0", "backup=1.1"] },
+    ...backup("1.1", { images: ["image"], retained: 1 }),
+    // A node was down, so this backup has the earlier data. It also used a volume that was purged since.
+    backup("1.2", { atMs: 1, uses: ["1.1-volume", "purged"], retained: 2 })[1],
+    ...backup("1.3", { atMs: 2, retained: 3 }),
+  ];
+  const textWithout = (lost: string, keep = 3) => {
+    const left = snapshots.filter(({ id }) => id !== lost);
+    return lostSnapshotsText(left, { vanished: countVanished(left, "1.3"), policy: { keep, keepDaily: 0 } });
+  };
+  assert.equal(textWithout(""), undefined);
+  for (const { id } of snapshots) assert.match(textWithout(id)!, /has lost files in snapshots/, id);
+  assert.match(textWithout("1.1-volume")!, /2 backups up to 1970-01-01T00:00:00.001Z lack a volume/);
+  assert.equal(textWithout("1.1-volume", 1), undefined, "the damaged backups have expired");
+});
+
+Deno.test("a damaged offsite backup does not displace an intact one", () => {
+  const snapshots = [...backup("1.1"), backup("1.2", { atMs: 1 })[1]];
+  assert.deepEqual(expiredSnapshots(snapshots, { keep: 1, keepDaily: 1 }), []);
+});
+
+Deno.test("after the loss of the mark, new backups still count as the newest", async () => {
+  const repository = fake<TargetRepository>({ mark: () => Promise.resolve() });
+  const ownership = { owner: "a", formerOwners: [] };
+  assert.equal((await claimTarget(repository, { ownership, snapshots: backup("2.1") })).generation, 3);
 });
 
 Deno.test("a backup is due after a change of the settings, each interval, and with backoff", () => {

@@ -6,13 +6,14 @@
  * | `mark`, `generation=G`, `owner=ID` | none; the mark of the highest generation names the cluster that may write |
  * | `volume=NAME`, `id=ID`, `backup=G.N` | the files of a volume |
  * | `image=DIGEST`, `backup=G.N` | an image |
- * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `images=VOLUME_ID`…, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
+ * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `images=VOLUME_ID`…, `uses=ID`…, `needs=ID`…, `retained=N`, `incomplete`, `manual` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses`; it `needs` the snapshots of its images |
  *
  * All but those of volumes also have `format=VERSION`.
  *
  * @module
  */
 import { isHash } from "../../storage/backups/repository.ts";
+import { retainedBackups, type RetentionPolicy } from "../../storage/backups/retention.ts";
 
 /**
  * Value of restic's `--host` for all snapshots. Snapshots with another host in the same repository are
@@ -24,7 +25,6 @@ export const SNAPSHOT_HOST = "hypercore";
  * snapshots.
  */
 const SHORT_ID = 8;
-const DAY_MS = 86_400_000;
 
 /** A snapshot as `restic snapshots --json` lists it. */
 export interface Snapshot {
@@ -51,6 +51,12 @@ export interface ClusterSnapshot {
   /** Time of the backup's newest data, in milliseconds since the Unix epoch. */
   atMs: number;
   isComplete: boolean;
+  /** Whether a client requested the backup, rather than the schedule. */
+  isManual: boolean;
+  /** Number of backups, including this one, that were retained when it was written; zero if unknown. */
+  retained: number;
+  /** Ids of the snapshots with the backup's images, or the short forms of these ids. */
+  imageSnapshots: readonly string[];
   /** Short ids of the restic snapshots that this offsite backup reuses from earlier backups. */
   uses: ReadonlySet<string>;
   /** Time of each volume's data, by volume id. */
@@ -95,9 +101,11 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
  * the snapshots that this backup reuses from earlier backups.
  */
 export function clusterTags(
-  { label, atMs, isComplete, volumesAtMs, withImages }: Omit<ClusterSnapshot, "id" | "uses">,
+  backup: Omit<ClusterSnapshot, "id" | "uses">,
   earlier: readonly string[],
 ): string[] {
+  const { label, atMs, isComplete, isManual, retained, volumesAtMs, withImages, imageSnapshots } = backup;
+  const needs = imageSnapshots.map((id) => `needs=${id.slice(0, SHORT_ID)}`);
   const uses = earlier.map((id) => `uses=${id.slice(0, SHORT_ID)}`);
   const data = Array.from(volumesAtMs, ([id, atMs]) => `data=${id}@${atMs}`);
   const images = Array.from(withImages, (id) => `images=${id}`);
@@ -106,9 +114,12 @@ export function clusterTags(
     `backup=${label}`,
     `at=${atMs}`,
     ...isComplete ? [] : ["incomplete"],
+    ...isManual ? ["manual"] : [],
+    `retained=${retained}`,
     ...data,
     ...images,
     ...uses,
+    ...needs,
   ];
 }
 
@@ -119,6 +130,9 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
     label: tagOf(snapshot, "backup") ?? "",
     atMs: Number(tagOf(snapshot, "at")),
     isComplete: !snapshot.tags.includes("incomplete"),
+    isManual: snapshot.tags.includes("manual"),
+    retained: Number(tagOf(snapshot, "retained")) || 0,
+    imageSnapshots: snapshot.tags.flatMap((tag) => /^needs=(.+)/.exec(tag)?.[1] ?? []),
     volumesAtMs: new Map(snapshot.tags.flatMap((tag) => {
       const match = /^data=(.+)@([0-9]{1,15})$/.exec(tag);
       return match === null ? [] : [[match[1], Number(match[2])] as const];
@@ -155,32 +169,42 @@ export function isPartOf(snapshot: Snapshot, { label, uses }: ClusterSnapshot): 
 }
 
 /**
- * Returns the ids of the restic snapshots that no retained backup includes.
- *
- * The newest `keep` backups are retained, and so is the last backup of each of the newest `keepDaily` days
- * (UTC) that have any. These rules are applied once to all backups, and once to only the complete ones, so
- * that incomplete backups never displace the complete ones.
+ * Returns a function that reports whether `snapshots` has all volumes and images of a backup. It does not rely
+ * on `uses`, which still lists the volumes of purged applications.
  */
-export function expiredSnapshots(
-  snapshots: readonly Snapshot[],
-  { keep, keepDaily }: { keep: number; keepDaily: number },
-): string[] {
+export function intactIn(snapshots: readonly Snapshot[]): (backup: ClusterSnapshot) => boolean {
+  const byLabel = Map.groupBy(snapshots, (each) => tagOf(each, "backup"));
+  const byShortId = new Map(snapshots.map((each) => [each.id.slice(0, SHORT_ID), each]));
+  return ({ label, uses, volumesAtMs, imageSnapshots }) => {
+    const parts = [...byLabel.get(label) ?? [], ...[...uses].flatMap((id) => byShortId.get(id) ?? [])];
+    const volumes = new Set(parts.map((each) => tagOf(each, "id")));
+    return volumesAtMs.keys().every((id) => volumes.has(id)) &&
+      imageSnapshots.every((id) => byShortId.has(id));
+  };
+}
+
+/**
+ * Returns the backups that a policy retains. The policy is applied once to all backups, and once to only the
+ * complete and intact ones, so that the others never displace these.
+ */
+export function retainedIn(snapshots: readonly Snapshot[], policy: RetentionPolicy): ClusterSnapshot[] {
   const all = backupsIn(snapshots).toReversed();
-  if (all.length === 0) return [];
-  const kept = [all, all.filter(({ isComplete }) => isComplete)].flatMap((backups) => {
-    const days = Map.groupBy(backups, ({ atMs }) => Math.floor(atMs / DAY_MS));
-    return [
-      ...backups.slice(0, Math.max(1, keep)),
-      ...[...days.values()].slice(0, keepDaily).map(([last]) => last),
-    ];
-  });
+  const usable = all.filter(({ isComplete }) => isComplete).filter(intactIn(snapshots));
+  return [...new Set([all, usable].flatMap((backups) => retainedBackups(backups, policy)))];
+}
+
+/** Returns the ids of the restic snapshots that no retained backup includes. */
+export function expiredSnapshots(snapshots: readonly Snapshot[], policy: RetentionPolicy): string[] {
+  const newest = backupsIn(snapshots).at(-1);
+  if (newest === undefined) return [];
+  const kept = retainedIn(snapshots, policy);
   const labels = new Set(kept.map(({ label }) => label));
   const used = new Set(kept.flatMap(({ uses }) => [...uses]));
   return snapshots.filter((snapshot) => {
     const label = tagOf(snapshot, "backup") ?? "";
     // Select for deletion the restic snapshots that no retained backup uses. Skip snapshots whose label is
     // newer than that of the last complete backup, because they belong to a backup in progress.
-    return isLabel(label) && compareLabels(label, all[0].label) < 0 && !labels.has(label) &&
+    return isLabel(label) && compareLabels(label, newest.label) < 0 && !labels.has(label) &&
       !used.has(snapshot.id.slice(0, SHORT_ID));
   }).map(({ id }) => id);
 }

@@ -24,6 +24,7 @@ import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
 import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
 import type { Settings } from "./offsite_records.ts";
 import {
+  backupsIn,
   type Mark,
   markTags,
   newestMark,
@@ -502,7 +503,10 @@ export async function claimTarget(
     throw targetError("precondition", { url: repository.target.url, reason });
   }
   if (found?.owner === ownership.owner) return found;
-  const mark = { generation: (found?.generation ?? 0) + 1, owner: ownership.owner };
+  // The labels count too, because the target may have lost its newest marker. With a lower generation, new
+  // backups would be taken for the oldest ones.
+  const labeled = parseInt(backupsIn(snapshots).at(-1)?.label ?? "0");
+  const mark = { generation: Math.max(found?.generation ?? 0, labeled) + 1, owner: ownership.owner };
   await repository.mark(mark);
   return mark;
 }

@@ -335,6 +335,7 @@ export function openApps(options: AppsOptions): Apps {
       backupRecords,
       registers,
       volumes,
+      homes: volumeRecords.homes,
     }),
     dataImages,
     replicaStops,
@@ -482,7 +483,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled isGlobal stopFirst startFirst sticky externalVolumes"),
         ...all("free", "declaredCopies declaredReplicas"),
-        ...all("free", "excludedFolders privateLabels"),
+        ...all("free", "excludedFolders privateLabels volumesFrom"),
         ...all("refused", "isListed exitIsFinal"),
       }),
       // The project's files are stored with a deployment. A token with a limited scope may send any values in

@@ -123,7 +123,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("refused", "scheduleId dueMs application"),
     ...all("free", "attached temporary"),
   }),
-  rules(api.BackupPolicySchema, all("free", "everySeconds stores keep")),
+  rules(api.BackupPolicySchema, all("free", "everySeconds stores keep keepDaily")),
   rules(api.HealthCheckSchema, {
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),
   }),

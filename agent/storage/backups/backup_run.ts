@@ -1,6 +1,6 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { MAX_BACKUP_STORES } from "../../spec/backup_plan.ts";
+import { DEFAULT_BACKUPS, MAX_BACKUP_STORES } from "../../spec/backup_plan.ts";
 import type { NodeVolume } from "../../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, newestBackup } from "./catalog.ts";
@@ -10,6 +10,7 @@ import { corrections, FutureTimes, type FutureTimesOptions, type TimeCorrections
 import type { Participant } from "./lockstep.ts";
 import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
+import type { RetentionPolicy } from "./retention.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
 /** Advice for a volume that is unavailable, as it is for a few seconds during a move or a failback. */
@@ -75,9 +76,8 @@ export class BackupRuns {
     const open: OpenRepository[] = [];
     for (const volume of volumes) {
       const before = Math.min(MAX_BACKUP_STORES, Math.max(1, backupRecords.places(volume.id).length));
-      open.push(
-        await repositories.open(volume, { ...task, stores: task.copies[volume.name] || before }, signal),
-      );
+      const stores = task.copies[volume.name] || before;
+      open.push(await repositories.open(volume, { ...policyOf(task), stores }, signal));
     }
     const dating = await this.#futureTimes.agree(open, {
       ...participant,
@@ -173,7 +173,8 @@ export class BackupRuns {
     });
     for (const [i, repository] of open.entries()) {
       const context = contexts.get(repository.volume.name);
-      await repositories.add(repository, { ...backups[i], atMs, volumes: ids, context, signal });
+      const { isManual } = task;
+      await repositories.add(repository, { ...backups[i], atMs, volumes: ids, context, isManual, signal });
     }
     const corrected = corrections(dating, atMs);
     for (const repository of open) {
@@ -196,14 +197,20 @@ export class BackupRuns {
     if (task.hasOthers) forget();
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
+    const policy = policyOf(task);
+    const retention = { ...policy, isWhole: task.isWhole, volumes: ids, times };
     for (const [i, repository] of open.entries()) {
       // Set the time of damaged backups that are dated in the future to zero, so that they expire. Damaged
       // backups are deleted only by age, not by the count `keep`, so a future date would preserve them.
       const lost = repository.catalog.lost.map((each) => each.atMs > atMs ? { ...each, atMs: 0n } : each);
-      const expired = expiredSnapshots([...retained[i], ...lost], { ...task, volumes: ids, times });
+      const expired = expiredSnapshots([...retained[i], ...lost], retention);
       const removed = [...replaced[i], ...expired];
-      await repositories.complete(repository, { removed, keep: task.keep, signal });
+      await repositories.complete(repository, { ...policy, removed, signal });
     }
     forget();
   }
+}
+
+function policyOf({ keep, keepDaily = DEFAULT_BACKUPS.keepDaily }: BackupTask): RetentionPolicy {
+  return { keep, keepDaily };
 }

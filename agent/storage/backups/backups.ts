@@ -127,19 +127,27 @@ export class Backups implements AsyncDisposable {
 
   /**
    * Coordinates a backup of volumes on any nodes, as one restore point. `onLocked` is called once no other
-   * backup of these volumes is running, and can throw to cancel this backup. Throws the first error that a
-   * node reports.
+   * backup of these volumes is running, and can throw to cancel this backup. A backup counts as manual unless
+   * `isPeriodic` is set. Throws the first error that a node reports.
    */
   async lead(
     scope: BackupScope,
-    { onLocked, ...options }: { onLocked?: () => void; signal: AbortSignal },
+    { onLocked, isPeriodic = false, ...options }: {
+      onLocked?: () => void;
+      isPeriodic?: boolean;
+      signal: AbortSignal;
+    },
   ): Promise<CompletedBackup> {
     const { connect } = this.#options;
     using both = new AbortScope([options.signal, this.#closing.signal]);
     const { signal } = both;
     try {
       const onRound = (round: number) => round === 1 && onLocked?.();
-      const reports = await runInLockstep(tasksOf(scope), { connect, onRound, signal });
+      const reports = await runInLockstep(tasksOf(scope, { isManual: !isPeriodic }), {
+        connect,
+        onRound,
+        signal,
+      });
       this.counters.completed++;
       const nodes = [...new Set(reports.flatMap(({ nodes }) => nodes))];
       const warnings = reports.flatMap(({ problems }) => problems);
@@ -403,12 +411,12 @@ export class Backups implements AsyncDisposable {
       if (workload.backup?.atMs !== before) throw new Superseded();
     };
     try {
-      await this.lead(joint, { onLocked, signal });
+      await this.lead(joint, { onLocked, isPeriodic: true, signal });
     } catch (error) {
       if (error instanceof Superseded || signal.aborted || joint.volumes.length === group.volumes.length) {
         throw error;
       }
-      await this.lead(group, { onLocked, signal });
+      await this.lead(group, { onLocked, isPeriodic: true, signal });
       const message = `Its volumes were backed up without the others of its application: ${reasonOf(error)}`;
       throw new RuntimeError("failed", message, { cause: error });
     }
@@ -552,19 +560,20 @@ export class LostPlaces {
 }
 
 /**
- * Returns each node's task in a backup, by node id. The largest `keep` applies to all volumes, so that they
- * retain the same restore points. If no volume has periodic backups, all earlier backups are kept, on as many
- * nodes as before.
+ * Returns each node's task in a backup, by node id. The largest `keep` and `keepDaily` apply to all volumes,
+ * so that they retain the same restore points. If no volume has periodic backups, all earlier backups are kept,
+ * on as many nodes as before.
  */
-function tasksOf({ volumes, isWhole }: BackupScope) {
+function tasksOf({ volumes, isWhole }: BackupScope, { isManual }: { isManual: boolean }) {
   const plans = volumes.flatMap(({ plan }) => plan ?? []);
   const [first = { ...DEFAULT_BACKUPS, keep: MAX_KEPT_BACKUPS }] = plans;
   const keep = Math.max(first.keep, ...plans.map(({ keep }) => keep));
+  const keepDaily = Math.max(first.keepDaily, ...plans.map(({ keepDaily }) => keepDaily));
   const retrySeconds = Math.min(first.everySeconds, ...plans.map(({ everySeconds }) => everySeconds));
   const primaries = Map.groupBy(volumes, ({ nodeId }) => nodeId);
   return new Map(Array.from(primaries, ([nodeId, own]) => {
     const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.stores ?? 0]));
-    const value = { copies, keep, retrySeconds, isWhole, hasOthers: primaries.size > 1 };
+    const value = { copies, keep, keepDaily, retrySeconds, isWhole, isManual, hasOthers: primaries.size > 1 };
     return [nodeId, { order: { case: "backup" as const, value } }];
   }));
 }

@@ -5,6 +5,7 @@
  * @module
  */
 import type { Backup, BackupCatalog } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { dayOf, longLivedBackups, type RetentionPolicy } from "./retention.ts";
 
 /** The latest time that a Date can represent, in milliseconds since the epoch. */
 export const MAX_DATE_MS = 8_640_000_000_000_000;
@@ -37,10 +38,13 @@ export function includesAll(backups: readonly Backup[], others: readonly Backup[
   return others.every(({ snapshot }) => known.has(snapshot));
 }
 
-/** Returns the ids of the snapshots to remove after a new backup of a volume. Only the newest backups are retained, up to `keep`. */
-export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep: number): string[] {
-  const newestFirst = backups.toSorted((a, b) => Number(b.atMs - a.atMs));
-  return newestFirst.slice(Math.max(1, keep)).map(({ snapshot }) => snapshot);
+/** Returns the ids of the snapshots in a catalog that a policy does not retain. */
+export function expiredBackups(
+  { backups }: Pick<BackupCatalog, "backups">,
+  policy: RetentionPolicy,
+): string[] {
+  const times = commonTimes([backups.map(({ atMs }) => Number(atMs))]);
+  return expiredSnapshots(backups, { ...policy, times, volumes: [], isWhole: true });
 }
 
 /**
@@ -51,12 +55,12 @@ export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep
 export function hasMoreBackups(
   other: Pick<BackupCatalog, "backups">,
   catalog: Pick<BackupCatalog, "backups">,
-  keep: number,
+  policy: RetentionPolicy,
 ): boolean {
   const more = other.backups.filter(({ snapshot }) => {
     return !catalog.backups.some((each) => each.snapshot === snapshot);
   });
-  const expired = expiredBackups({ backups: [...catalog.backups, ...more] }, keep);
+  const expired = expiredBackups({ backups: [...catalog.backups, ...more] }, policy);
   return more.some(({ snapshot }) => !expired.includes(snapshot));
 }
 
@@ -69,12 +73,12 @@ export function hasMoreBackups(
 export function wouldLoseBackups(
   other: Pick<BackupCatalog, "backups">,
   catalog: Pick<BackupCatalog, "backups" | "lost">,
-  keep: number,
+  policy: RetentionPolicy,
 ): boolean {
   if (catalog.lost.some((backup) => includesAll(other.backups, [backup]))) return true;
   const known = new Set(catalog.backups.map(({ snapshot }) => snapshot));
   return !other.backups.some(({ snapshot }) => known.has(snapshot)) &&
-    hasMoreBackups(other, catalog, keep);
+    hasMoreBackups(other, catalog, policy);
 }
 
 /** Returns the times that are in all lists, oldest first. */
@@ -181,29 +185,60 @@ function hasRequired(
 }
 
 /** The retention policy that applies after a backup of several volumes. */
-export interface Retention {
+export interface Retention extends RetentionPolicy {
   /** Ids of the volumes that were backed up together. */
   volumes: readonly string[];
   /** Whether `volumes` contains all volumes of the application or workload. */
   isWhole: boolean;
   /** Times at which all these volumes have a backup, oldest first. */
   times: readonly number[];
-  keep: number;
 }
+
+type RetainedBackup = Pick<Backup, "snapshot" | "atMs" | "volumes" | "isManual">;
 
 /**
  * Returns the snapshots of a volume that have expired, because they are older than the newest `keep` restore
- * points. All volumes in a backup expire the same restore points. A restore point that also includes other
- * volumes is kept until a backup includes those volumes too.
+ * points, and are neither daily nor manual backups to keep. All volumes in a backup expire the same restore
+ * points. A restore point that also includes other volumes is kept until a backup includes those volumes too.
  */
-export function expiredSnapshots(
-  backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],
-  { volumes, isWhole, times, keep }: Retention,
-): string[] {
-  const oldestMs = times.at(-Math.max(1, keep)) ?? 0;
-  return backups.filter((backup) => backup.atMs < oldestMs && isManaged(backup, { volumes, isWhole })).map((
-    { snapshot },
-  ) => snapshot);
+export function expiredSnapshots(backups: readonly RetainedBackup[], retention: Retention): string[] {
+  const oldestMs = retention.times.at(-Math.max(1, retention.keep)) ?? 0;
+  const longLived = longLivedSnapshots(backups, retention);
+  return backups
+    .filter((backup) =>
+      backup.atMs < oldestMs && isManaged(backup, retention) && !longLived.has(backup.snapshot)
+    )
+    .map(({ snapshot }) => snapshot);
+}
+
+/**
+ * Returns the snapshots of a volume's daily and manual backups to keep.
+ *
+ * A day's backup is the last of its restore points in `times`. A day has none of those if a volume was added
+ * later, or if its backups are damaged. Then each set of volumes that was backed up together keeps its last
+ * backup of that day, so that the volumes of a set make the same choice.
+ */
+function longLivedSnapshots(backups: readonly RetainedBackup[], retention: Retention): Set<string> {
+  const times = new Set(retention.times);
+  const coveredDays = new Set(retention.times.map(dayOf));
+  // A backup without a time is a damaged one that was dated in the future.
+  const newestFirst = backups.map((each) => ({ ...each, atMs: Number(each.atMs) }))
+    .filter(({ atMs }) => atMs > 0).sort((a, b) => b.atMs - a.atMs);
+  const candidates = newestFirst.filter(({ atMs }) => times.has(atMs) || !coveredDays.has(dayOf(atMs)));
+  const { daily } = longLivedBackups(candidates, retention);
+  const uncoveredDays = new Set(daily.map(({ atMs }) => dayOf(atMs))).difference(coveredDays);
+  const setOf = ({ volumes }: Pick<Backup, "volumes">) => volumes.toSorted().join();
+  const ofSets = Map.groupBy(
+    newestFirst.filter(({ atMs }) => uncoveredDays.has(dayOf(atMs))),
+    (each) => `${dayOf(each.atMs)} ${setOf(each)}`,
+  ).values().map(([last]) => last);
+  // Count the manual backups of each set separately, so that those of one volume displace no restore point of
+  // its application.
+  const manual = [...new Set(newestFirst.filter(({ isManual }) => isManual).map(setOf))].flatMap((set) => {
+    const own = newestFirst.map((each) => ({ ...each, isManual: each.isManual && setOf(each) === set }));
+    return longLivedBackups(own, retention).manual;
+  });
+  return new Set([...daily, ...ofSets, ...manual].map(({ snapshot }) => snapshot));
 }
 
 /**

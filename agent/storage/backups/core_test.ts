@@ -16,9 +16,8 @@ import { choosePlaces } from "./volume_repositories.ts";
 Deno.test("the newest backups are kept", () => {
   const backup = (snapshot: string, atMs: number) => create(BackupSchema, { snapshot, atMs: BigInt(atMs) });
   const backups = [backup("old", 1), backup("a", 10), backup("b", 30), backup("c", 20)];
-  assert.deepEqual(expiredBackups({ backups }, 2), ["a", "old"]);
-  assert.deepEqual(expiredBackups({ backups }, 0), ["c", "a", "old"]);
-  assert.deepEqual(expiredBackups({ backups }, 4), []);
+  const expired = (keep: number) => expiredBackups({ backups }, { keep, keepDaily: 30 });
+  assert.deepEqual([2, 0, 4].map(expired), [["old", "a"], ["old", "a", "c"], []]);
   assert.equal(newestBackup({ backups })?.snapshot, "b");
   assert.equal(newestBackup({ backups }, 29)?.snapshot, "c");
   assert.equal(newestBackup({ backups }, 0), undefined);
@@ -175,15 +174,16 @@ Deno.test("the restore points of deleted volumes stay, unless they were partial"
 });
 
 Deno.test("retention removes a restore point from all its volumes or from none", () => {
-  const catalogs: Record<string, { snapshot: string; atMs: bigint; volumes: string[] }[]> = {
-    db: [],
-    files: [],
-  };
+  const catalogs: Record<string, { snapshot: string; atMs: bigint; volumes: string[]; isManual: boolean }[]> =
+    {
+      db: [],
+      files: [],
+    };
   const timesOf = (id: string) => catalogs[id].map(({ atMs }) => Number(atMs));
   let atMs = 0n;
   const add = (ids: string[], volumes = ids) => {
     atMs++;
-    for (const id of ids) catalogs[id].push({ snapshot: `${atMs}`, atMs, volumes });
+    for (const id of ids) catalogs[id].push({ snapshot: `${atMs}`, atMs, volumes, isManual: false });
   };
   const backUp = (...volumes: string[]) => {
     add(volumes);
@@ -192,6 +192,7 @@ Deno.test("retention removes a restore point from all its volumes or from none",
       isWhole: volumes.length > 1,
       times: commonTimes(volumes.map(timesOf)),
       keep: 2,
+      keepDaily: 30,
     };
     for (const id of volumes) {
       const expired = expiredSnapshots(catalogs[id], retention);

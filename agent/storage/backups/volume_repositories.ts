@@ -21,6 +21,7 @@ import type { RepositoryFiles } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { isDiskFull } from "./repository_store.ts";
 import type { Restic } from "./restic.ts";
+import type { RetentionPolicy } from "./retention.ts";
 import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 
 /** Maximum number of candidate nodes for the backups of a volume. */
@@ -100,7 +101,7 @@ export class VolumeRepositories {
   /** Chooses the nodes for the next backup and prepares their repository. Throws `unavailable` if no node can store the backup. */
   async open(
     volume: ListedVolume,
-    { stores, keep }: Pick<BackupPlan, "stores" | "keep">,
+    { stores, ...policy }: Pick<BackupPlan, "stores"> & RetentionPolicy,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
     const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#options;
@@ -137,7 +138,7 @@ export class VolumeRepositories {
       ),
       isMirror(id, first) {
         const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
-        return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, keep);
+        return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, policy);
       },
       stores,
       nowMs: nowMs(),
@@ -179,7 +180,8 @@ export class VolumeRepositories {
    */
   async add(
     open: OpenRepository,
-    { snapshot, mount, atMs, volumes, context, signal }: VolumeBackup & {
+    { snapshot, mount, atMs, volumes, context, isManual, signal }: VolumeBackup & {
+      isManual?: boolean;
       context?: BackupContext;
       atMs: number;
       volumes: readonly string[];
@@ -196,6 +198,7 @@ export class VolumeRepositories {
       workload: volume.workload,
       target: volume.target,
       context: context && contextKey(context),
+      isManual,
     });
     open.catalog = await repositoryNodes.change(first.nodeId, { repository, added, context }, { signal });
     await backupRecords.addPlace(first);
@@ -207,7 +210,7 @@ export class VolumeRepositories {
    */
   async complete(
     open: OpenRepository,
-    { keep, removed, signal }: { keep: number; removed: readonly string[]; signal: AbortSignal },
+    { removed, signal, ...policy }: RetentionPolicy & { removed: readonly string[]; signal: AbortSignal },
   ): Promise<void> {
     const { repositoryNodes, backupRecords } = this.#options;
     const { repository, volume, places: [first, ...others] } = open;
@@ -222,7 +225,7 @@ export class VolumeRepositories {
       // repository would overwrite them. If that node has just come back, its list of backups may have been
       // missing when it was chosen.
       const own = await catalogOn(place.nodeId);
-      if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
+      if (own !== undefined && wouldLoseBackups(own, open.catalog, policy)) {
         throw new RuntimeError(
           "unavailable",
           `Cannot copy the backup of volume "${volume.name}": node "${place.nodeName}" has other backups`,
@@ -233,7 +236,7 @@ export class VolumeRepositories {
     }
     for (const nodeId of open.surplus) {
       const old = await catalogOn(nodeId);
-      if (old !== undefined && hasMoreBackups(old, catalog, keep)) continue;
+      if (old !== undefined && hasMoreBackups(old, catalog, policy)) continue;
       await this.remove({ volume: volume.id, nodeId }, repository);
     }
   }

@@ -1,4 +1,5 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
+import { howToSave } from "../../../agent/spec/directories.ts";
 import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -16,25 +17,31 @@ import { resolveApplication } from "../project.ts";
 
 type Options = ClientOptions & { json?: true; offsite?: true; at?: number };
 
-/** Runs `hypercore backup APP`. */
+/**
+ * Runs `hypercore backup APP`. Also fails if the restore point was stored, but lacks a writable bind mount
+ * that nobody has excluded.
+ */
 export async function backup(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: BACKING_UP });
-  const { moment, folders, warnings } = await call((apps, call) => apps.backup({ application }, call), {
-    action: `Cannot back up "${application}"`,
-    label: `backing up ${application}`,
-    options,
-    io,
-  });
+  const { moment, folders, unprotectedPaths, warnings } = await call(
+    (apps, call) => apps.backup({ application }, call),
+    {
+      action: `Cannot back up "${application}"`,
+      label: `backing up ${application}`,
+      options,
+      io,
+    },
+  );
   const { at, volumes, nodes } = restorePointJson(moment!);
   await io.out(
     options.json
-      ? `${JSON.stringify({ application, at, volumes, nodes, folders })}\n`
+      ? `${JSON.stringify({ application, at, volumes, nodes, folders, unprotectedPaths })}\n`
       : formatLines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
   );
   await io.err(
     formatLines(
-      folders.map((path) =>
+      folders.filter((path) => !unprotectedPaths.includes(path)).map((path) =>
         `note: ${path} is ${
           path.startsWith("/") ? "a bind mount from a node" : "a network share"
         }, and is not backed up`
@@ -42,6 +49,15 @@ export async function backup(given: string | undefined, options: Options, io: Io
     ),
   );
   await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
+  if (unprotectedPaths.length > 0) {
+    await io.err(formatLines([
+      `The restore point of "${application}" is stored, but it lacks the files in ${
+        unprotectedPaths.join(", ")
+      }.`,
+      `As root in the project's directory, ${howToSave(unprotectedPaths[0])}.`,
+    ]));
+    return exitCode.failed;
+  }
   await printDone(`Backed up "${application}".`, io, options);
   return exitCode.ok;
 }

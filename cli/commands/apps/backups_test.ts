@@ -21,6 +21,20 @@ Deno.test("backup prints the time and the directories that it lacks, and backups
   assert.deepEqual([listed.code, listed.err], [0, "warning: restore points may be missing: n3 is down\n"]);
 });
 
+Deno.test("backup prints its restore point, and then fails for a path that it lacks", async () => {
+  const unprotectedPaths = ["/srv/my uploads"];
+  const apps = { backup: () => ({ moment, folders: ["/srv/cache", ...unprotectedPaths], unprotectedPaths }) };
+  const { code, out, err } = await against({ apps }, ["backup", "shop"]);
+  assert.deepEqual([code, out], [1, `${AT}: shop_db, shop_files on n2\n`]);
+  assert.match(
+    err,
+    /is stored, but it lacks the files in \/srv\/my uploads\.\n.*--exclude-folder '\/srv\/my uploads'/,
+  );
+  assert.doesNotMatch(err, /Backed up/);
+  const json = await against({ apps }, ["backup", "shop", "--json"]);
+  assert.deepEqual([json.code, JSON.parse(json.out).unprotectedPaths], [1, unprotectedPaths]);
+});
+
 Deno.test("restore says where the replaced data is, and fails if a service does not serve", async () => {
   const problems: string[] = [], asked: bigint[] = [];
   const volumes = [{ name: "shop_db", node: "n1", keptAs: "shop_db-20260201-080000" }];

@@ -86,7 +86,10 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   return late || problem || status.unprotected.length > 0 ? exitCode.failed : exitCode.ok;
 }
 
-async function warnOfUnprotected({ unprotected }: OffsiteStatusResponse, io: Io): Promise<void> {
+async function warnOfUnprotected(
+  { unprotected }: Pick<OffsiteStatusResponse, "unprotected">,
+  io: Io,
+): Promise<void> {
   for (const [application, all] of Map.groupBy(unprotected, ({ application }) => application)) {
     const paths = all.map(({ path }) => path);
     const lack = `offsite backups do not include ${paths.join(", ")} of ${application}`;
@@ -94,15 +97,23 @@ async function warnOfUnprotected({ unprotected }: OffsiteStatusResponse, io: Io)
   }
 }
 
-/** Runs `hypercore backup offsite backup`. */
+/** Runs `hypercore backup offsite backup`. Also fails if the backup was stored, but lacks a path that a service writes to. */
 export async function offsiteBackup(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["backup", "upload"] });
-  const { atMs, volumes, images } = await api.client(OffsiteService).backUp({}, interrupt.callOptions)
+  const { atMs, volumes, images, unprotected } = await api.client(OffsiteService).backUp(
+    {},
+    interrupt.callOptions,
+  )
     .catch(api.failure("Cannot back up the cluster", interrupt));
   const at = formatTime(atMs);
-  await io.out(`${options.json ? JSON.stringify({ at, volumes, images }) : at}\n`);
+  const paths = unprotected.map(({ application, path }) => ({ application, path }));
+  await io.out(`${options.json ? JSON.stringify({ at, volumes, images, unprotected: paths }) : at}\n`);
+  if (unprotected.length > 0) {
+    await warnOfUnprotected({ unprotected }, io);
+    throw new CommandError("The offsite backup is stored, but it lacks these paths");
+  }
   await printDone("Backed up the cluster to the offsite target.", io, options);
   return exitCode.ok;
 }

@@ -27,8 +27,17 @@ export function AppBackups({ application }: { application: string }) {
         title={`Back up ${application}?`}
         confirm="Back up now"
         run={async (_form, { signal }) => {
-          const { moment: restorePoint, folders } = await api.apps.backup({ application }, { signal });
+          const { moment: restorePoint, folders, unprotectedPaths } = await api.apps.backup({ application }, {
+            signal,
+          });
           setMadeAtMs(restorePoint!.atMs);
+          if (unprotectedPaths.length > 0) {
+            throw new Error(
+              `The restore point is stored, but it lacks the files in ${unprotectedPaths.join(", ")}. ` +
+                'As root in the directory of the project, run "hypercore up" with --backup to include them, ' +
+                "or with --exclude-folder to leave them out.",
+            );
+          }
           return [
             `${application} is backed up on ${restorePoint!.nodes.join(", ")}`,
             ...folders.map((path) => `${path} is a bind mount, which backups do not include`),

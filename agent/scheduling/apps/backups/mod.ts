@@ -9,6 +9,7 @@ import { writtenDirectories } from "../../../spec/directories.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import type { Backups } from "../../../storage/backups/backups.ts";
 import type { RestorePoint } from "../../../storage/backups/catalog.ts";
+import type { HomeNodeRecords } from "../../../storage/volumes/home_node_records.ts";
 import type { NodeVolumes } from "../../../storage/volumes/node_volumes.ts";
 import type { AppStore } from "../app_store.ts";
 import { notFound, refusal } from "../check_application.ts";
@@ -19,6 +20,7 @@ import {
   type RestoreRequest,
 } from "./app_restores.ts";
 import type { ListedRestorePoints, RestorePoints, Source } from "./restore_points.ts";
+import { unprotectedPathsOf } from "./unprotected_paths.ts";
 import { readRegisters, requireUsable } from "./usable_volumes.ts";
 
 const ONLY_OFFSITE = "a single machine has only offsite backups";
@@ -30,6 +32,7 @@ export interface AppBackupsOptions extends AppRestoresOptions {
   backups: Pick<Backups, "lead" | "isOnlyOffsite">;
   backupRecords: Pick<BackupRecords, "hasOffsiteTarget">;
   volumes: Pick<NodeVolumes, "restores">;
+  homes: Pick<HomeNodeRecords, "all">;
 }
 
 /**
@@ -59,12 +62,13 @@ export class AppBackups {
 
   /**
    * Backs up an application now. Returns the new restore point with the names of its volumes, and the host
-   * directories that the application mounts but that backups do not include.
+   * directories that the application mounts but that backups do not include. `unprotectedPaths` has those
+   * with data that nobody has excluded.
    */
   async backUp(
     name: string,
     signal: AbortSignal,
-  ): Promise<RestorePoint & { folders: string[]; warnings: string[] }> {
+  ): Promise<RestorePoint & { folders: string[]; unprotectedPaths: string[]; warnings: string[] }> {
     const action = `back up "${name}"`;
     if (this.isOnlyOffsite) {
       throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
@@ -92,6 +96,7 @@ export class AppBackups {
       warnings,
       volumes: volumes.map(({ name }) => name),
       folders: this.#directories(name),
+      unprotectedPaths: unprotectedPathsOf(name, this.#options),
     };
   }
 

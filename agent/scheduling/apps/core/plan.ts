@@ -164,11 +164,12 @@ function routingTexts({ port, routes }: HttpRouting): { routes: string; users: s
 }
 
 /** Formats a backup policy in the syntax of `--backup`. */
-function backupText({ everySeconds, stores, keep }: BackupPolicy): string {
+function backupText({ everySeconds, stores, keep, keepDaily }: BackupPolicy): string {
   const parts = [
     everySeconds > 0 && `every=${intervalText(everySeconds)}`,
     stores > 0 && `stores=${stores}`,
     keep > 0 && `keep=${keep}`,
+    keepDaily !== undefined && `keep-daily=${keepDaily}`,
   ];
   return parts.filter(Boolean).join(",");
 }

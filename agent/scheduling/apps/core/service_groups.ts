@@ -142,6 +142,8 @@ function strictest(policies: readonly BackupPolicy[]): BackupPolicy {
     everySeconds: Math.min(...plans.map(({ everySeconds }) => everySeconds)),
     stores: Math.max(...plans.map(({ stores }) => stores)),
     keep: Math.max(...plans.map(({ keep }) => keep)),
+    ...policies.some(({ keepDaily }) => keepDaily !== undefined) &&
+      { keepDaily: Math.max(...plans.map(({ keepDaily }) => keepDaily)) },
   });
 }
 
