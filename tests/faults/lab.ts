@@ -176,7 +176,6 @@ export class Lab implements AsyncDisposable {
 
   /** Runs `node lost` until it succeeds or is no longer needed. */
   async declareLost(via: number, node: string, isNeeded?: () => Promise<boolean>): Promise<void> {
-    this.services.losing();
     const text = await this.machines.insist(via, ["node", "lost", node, "--yes"], isNeeded);
     this.#log(text.trim().replaceAll("\n", "; "));
     await this.machines.insist(via, ["members", "confirm", node]);

@@ -4,11 +4,22 @@ import { statSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { Random } from "../../gossip/random.ts";
 import { isWhole } from "../e2e/support/live_cluster.ts";
+import type { ListedVolume } from "../e2e/support/mirrored_volumes.ts";
 import { DATA } from "../e2e/support/postgres_table.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import type { FaultName } from "./faults.ts";
 import { allEnded } from "./machines.ts";
-import { daemonsOf, findVolume, imagesOf, inSync, type Roles, signalAll } from "./mirrors/copies.ts";
+import {
+  daemonsOf,
+  findVolume,
+  hasCopies,
+  hasSurplus,
+  imagesOf,
+  inSync,
+  isRepaired,
+  type Roles,
+  signalAll,
+} from "./mirrors/copies.ts";
 import { givesSpaceBack, growsByCommand, growsByItself } from "./mirrors/space.ts";
 import { nodeName } from "./model.ts";
 import { everyOperation, type Mix, oneOf, shuffled } from "./schedule.ts";
@@ -36,8 +47,8 @@ export interface Kind {
   guest?: ServiceName;
   /** Whether it comes before the other kinds, so that a short run has it too. */
   isEarly?: true;
-  /** Number of PostgreSQL's copies; a random one by default. */
-  postgresCopies?: number;
+  /** Whether PostgreSQL has the default of `copies: 2`, or else `min_copies: 1`; random by default. */
+  hasSpare?: boolean;
 }
 
 /** Longest duration of a fault that ends at a random time, milliseconds. It may end before, during or after a failover. */
@@ -63,12 +74,17 @@ const DURING_RESYNC: Record<keyof Roles, readonly FaultName[]> = {
 const OF_SPACE = { victims: "all", mix: "none", isEarly: true } as const;
 
 /** The first round of a cluster that has begun with the earlier build. */
-export const ROLLING_UPGRADE: Kind = { name: "rolling upgrade", victims: "all", play: rollingUpgrade };
+export const ROLLING_UPGRADE: Kind = {
+  name: "rolling upgrade",
+  victims: "all",
+  play: rollingUpgrade,
+  hasSpare: true,
+};
 
 /** The kinds that can follow each other in any order. */
 export const KINDS: readonly Kind[] = [
   { name: "space: growth by itself", play: growsByItself, ...OF_SPACE },
-  { name: "space: growth by a command", play: growsByCommand, postgresCopies: 3, ...OF_SPACE },
+  { name: "space: growth by a command", play: growsByCommand, hasSpare: true, ...OF_SPACE },
   { name: "space: deleted file", play: givesSpaceBack, ...OF_SPACE },
   { name: "no fault, every operation", victims: "none", play: operate, mix: "none" },
   { name: "planned switch", victims: "none", play: plannedSwitch, mix: "gentle" },
@@ -127,7 +143,21 @@ export const KINDS: readonly Kind[] = [
     play: ailingPrimary,
     guest: "three",
   },
-  { name: "holder: dead with the only copy", victims: "holder", play: noSafeChoice, mix: "gentle" },
+  {
+    name: "holder: dead with the only copy",
+    victims: "holder",
+    play: noSafeChoice,
+    mix: "gentle",
+    hasSpare: false,
+  },
+  {
+    name: "holder: drops its mirror, then dead",
+    victims: "all",
+    play: blamesItsMirror,
+    mix: "none",
+    hasSpare: true,
+    isEarly: true,
+  },
   { name: "holder: reinstalled", victims: "all", play: reinstall, mix: "lossless" },
   { name: "minority: long partition", victims: "minority", play: longPartition, guest: "group" },
   { name: "minority: any faults", victims: "minority", play: anyFaults, guest: "plain-group" },
@@ -135,6 +165,7 @@ export const KINDS: readonly Kind[] = [
   { name: "cut between holder and mirror", victims: "all", play: cutBetween, mix: "gentle" },
   { name: "two faults during a catch-up", victims: "all", play: twoFaults, mix: "gentle" },
   { name: "all: power cut at once", victims: "all", play: outage },
+  { name: "all: shutdown at once", victims: "all", play: shutdownOfAll },
   { name: "all: power cuts in turns", victims: "all", play: outageInTurns },
   { name: "all: agents stopped for long", victims: "all", play: noAgents, mix: "none" },
   { name: "all: slow links", victims: "all", play: slowLinks },
@@ -148,6 +179,18 @@ export async function switchBuild(stage: Stage, node: number): Promise<void> {
   const start = await stage.begin("stopped agent", node);
   stage.reporter.log(`${nodeName(node)} gets the ${await stage.lab.builds!.switch(node)} build`);
   await start();
+}
+
+/** Waits until PostgreSQL's volume has the chosen settings, and exactly its copies, all in sync. */
+export async function untilArranged(
+  { machines }: Stage,
+  chosen: Parameters<typeof hasCopies>[1],
+): Promise<void> {
+  let volume: ListedVolume | undefined;
+  await until(() => `${VOLUME} has ${JSON.stringify(chosen)}: ${JSON.stringify(volume)}`, async () => {
+    volume = await findVolume(machines, { name: VOLUME, via: machines.indexes[0] });
+    return isRepaired(volume) && !hasSurplus(volume) && hasCopies(volume, chosen);
+  });
 }
 
 /** Returns kinds whose fault lasts until the services answer. */
@@ -272,6 +315,23 @@ async function ailingPrimary(stage: Stage, { holder }: Cast): Promise<void> {
   await stage.expectAnswers();
 }
 
+/** The holder gets no packets of one healthy mirror, and goes on without it. Only the holder fails, so no commit may be lost. */
+async function blamesItsMirror(stage: Stage, { holder, mirror }: Cast): Promise<void> {
+  const { lan } = stage.machines, postgres = stage.lab.services.get("postgres");
+  const heal = await stage.cause(
+    { name: "lost packets", nodes: [holder, mirror], harm: "machine" },
+    async () => {
+      await lan.cut([mirror], [holder], { oneWay: true });
+      return () => lan.heal();
+    },
+  );
+  await setTimeout(LONG_MS);
+  await postgres.nextAnswer();
+  await stage.begin("power cut", holder);
+  await heal();
+  await postgres.nextAnswer();
+}
+
 /** The first move away fails. Another must follow, whether the services can start again on the full disk or not. */
 async function fullDuringCordon(stage: Stage, { holder, voter, all }: Cast): Promise<void> {
   for (const node of all.filter((each) => each !== holder)) {
@@ -388,6 +448,10 @@ function outage(stage: Stage, { holder, random }: Cast): Promise<void> {
   return stage.blackOut((node) => node === holder ? anyDurationMs(random) : random.int(MAX_FAULT_MS));
 }
 
+async function shutdownOfAll(stage: Stage, { all }: Cast): Promise<void> {
+  await allEnded(all.map((node) => stage.begin("shutdown", node)));
+}
+
 function outageInTurns(stage: Stage, { all, holder, random }: Cast): Promise<void> {
   return allEnded(all.map(async (node) => {
     const forMs = MAX_FAULT_MS / 2 + (node === holder ? anyDurationMs(random) : random.int(MAX_FAULT_MS));
@@ -425,6 +489,7 @@ async function rollingUpgrade(stage: Stage, { all, random }: Cast): Promise<void
     await isWhole(stage.machines.agents);
     await stage.expectAnswers();
   }
+  await untilArranged(stage, { copies: 2, isUpgraded: true });
 }
 
 /** The next node goes down as soon as the services answer, whether or not the copies have caught up. */

@@ -9,8 +9,9 @@ import { allEnded } from "./machines.ts";
 import { leaveDeletedFile } from "./mirrors/space.ts";
 import { Model, nodeName, type Violation } from "./model.ts";
 import { type Outage, outageLine } from "./outages.ts";
-import type { Cast, Kind } from "./rounds.ts";
+import { type Cast, type Kind, untilArranged } from "./rounds.ts";
 import { FAULT_AT_MS, oneOf, type Round, Scheduler, shuffled } from "./schedule.ts";
+import { WITHOUT_SPARE } from "./service.ts";
 import { type Reporter, Stage } from "./stage.ts";
 
 /** Deadline for the cluster to converge after a round, milliseconds. A failover can wait 144 s for a lease, and machines can be busy. */
@@ -18,8 +19,8 @@ const SETTLE_MS = 240_000;
 const POLL_MS = 1_000;
 /** Pause between the requests to each unaffected workload, milliseconds. */
 const REQUEST_PAUSE_MS = 250;
-/** Share of the rounds in which PostgreSQL has three copies instead of two. */
-const THREE_COPIES_SHARE = 0.15;
+/** Share of the rounds in which PostgreSQL has `min_copies: 1`, and thus no spare. */
+const WITHOUT_SPARE_SHARE = 0.2;
 /** Number of rounds of which one follows the deletion of a large file. */
 const DELETE_EVERY = 3;
 /** Lines of the timeline in the message of a failure. */
@@ -108,17 +109,20 @@ export class FaultRun {
 
   /** Plays a round of a kind, with random operations. */
   async playKind(kind: Kind, random: Random): Promise<void> {
-    const { services, machines } = this.#lab, { name, mix = "all" } = kind;
+    const { services, machines, builds } = this.#lab, { name, mix = "all" } = kind;
     this.#enter(`the preparation of round ${this.rounds.length + 1}`);
     // The plain volume suffers what PostgreSQL does, so that their outages can be compared.
     const guests = ["plain", kind.guest ?? oneOf(random, ["three", "group"] as const)] as const;
-    const postgresCopies = kind.postgresCopies ?? (random.float() < THREE_COPIES_SHARE ? 3 : 2);
+    const hasSpare = kind.hasSpare ?? random.float() >= WITHOUT_SPARE_SHARE;
+    const postgres = hasSpare ? services.get("postgres").storage : WITHOUT_SPARE;
+    const isUpgraded = machines.indexes.every((node) => builds?.isCurrent(node) ?? true);
     await this.#perform({
       name,
       victims: [],
       steps: [],
       play: async (stage) => {
-        await services.arrange({ guests, postgresCopies });
+        await services.arrange({ guests, postgres, isUpgraded });
+        await untilArranged(stage, { ...postgres, isUpgraded });
         if (!kind.isEarly && this.rounds.length % DELETE_EVERY === 0) await leaveDeletedFile(stage);
       },
     });

@@ -8,12 +8,19 @@ import { IMAGE } from "./machines.ts";
 import { inSync } from "./mirrors/copies.ts";
 import { nodeIndex } from "./model.ts";
 
-/** How a service keeps its data. */
-export interface Storage {
-  /** Names of its volumes in the Compose file. It shares the second one with another service. */
-  folders: readonly string[];
+/** What an owner chooses for a volume. Two copies without a minimum get a spare. */
+export interface Copies {
   copies: number;
   minCopies?: number;
+}
+
+/** Two copies, of which one suffices for a write. */
+export const WITHOUT_SPARE: Copies = { copies: 2, minCopies: 1 };
+
+/** How a service keeps its data. */
+export interface Storage extends Copies {
+  /** Names of its volumes in the Compose file. It shares the second one with another service. */
+  folders: readonly string[];
   /** Whether its volume has no size, once all nodes are upgraded. */
   grows?: boolean;
 }
@@ -24,7 +31,7 @@ const STORAGE = {
   "plain-group": { folders: TWO, copies: 1 },
   "postgres": { folders: ONE, copies: 2 },
   "three": { folders: ONE, copies: 3, minCopies: 2, grows: true },
-  "group": { folders: TWO, copies: 2 },
+  "group": { folders: TWO, ...WITHOUT_SPARE },
   "web": { folders: [], copies: 1 },
 } satisfies Record<string, Storage>;
 
@@ -70,8 +77,6 @@ export class Service {
   isKilled = false;
   /** Names of the nodes that were listed with its volumes in this round. */
   readonly holders = new Set<string>();
-  /** The `min_copies` that it is known to have. */
-  minCopies?: number;
   /** Time since which all checks have found it where the nodes report it, milliseconds since the epoch. */
   agreedMs?: number;
   /** Ids of the application's workloads when it was last seen. */
@@ -111,7 +116,7 @@ export class Service {
     return {
       node: own.length > 0 ? nodeIndex(own[0].node) : this.node,
       copies: members.filter((node) => own.every((volume) => has(node, volume))),
-      minCopies: this.minCopies ?? this.storage.minCopies ?? 1,
+      minCopies: Math.max(1, ...own.map(({ minCopies = 1 }) => minCopies)),
     };
   }
 
@@ -131,6 +136,7 @@ export class Service {
     const { folders, copies, minCopies, grows } = this.storage;
     const db = {
       ...this.#definition(),
+      restart: "always",
       ...isBroken && { entrypoint: ["false"] },
       environment: { VERSION: `${++this.#version}` },
     };
@@ -139,6 +145,7 @@ export class Service {
       volumes: ["copy:/www:ro"],
       mem_limit: "64m",
       command: ["/bin/start"],
+      restart: "always",
       healthcheck: { ...CHECK_TIMES, test: "true" },
     };
     const services = { db, ...folders.length > 1 && { reader } };

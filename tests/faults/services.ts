@@ -9,12 +9,12 @@ import { findFalseReport, findSilence, findUnrepaired, type Listed, restoreTimes
 import { checkHistory, type Command, time } from "./history.ts";
 import { allEnded, type Machines } from "./machines.ts";
 import { Clients } from "./mirrors/clients.ts";
-import { checkCopies, hasSurplus, isRepaired } from "./mirrors/copies.ts";
+import { checkCopies, hasCopies, hasSurplus, isRepaired } from "./mirrors/copies.ts";
 import { findWrongPath, type PathChoice } from "./mirrors/paths.ts";
 import { nodeName, type Violation } from "./model.ts";
 import { type Outage, outageMs } from "./outages.ts";
 import type { Operation } from "./schedule.ts";
-import { Service, type ServiceName } from "./service.ts";
+import { type Copies, Service, type ServiceName } from "./service.ts";
 import type { Attempt, Targets } from "./writers.ts";
 
 const WRITERS = new URL("./writers.ts", import.meta.url).pathname;
@@ -30,6 +30,14 @@ export interface ServicesOptions {
   /** Directory for Compose files and histories. */
   dir: string;
   log: (text: string) => void;
+}
+
+/** What a round needs. */
+interface Arrangement {
+  guests: readonly ServiceName[];
+  postgres: Copies;
+  /** Whether all nodes run the working tree. */
+  isUpgraded: boolean;
 }
 
 /** A search for services that have not answered since a time, milliseconds since the epoch. */
@@ -117,32 +125,16 @@ export class Services implements AsyncDisposable {
   }
 
   /** Prepares a round: undoes changes of the volumes' settings, and brings `guests` to the node of PostgreSQL. */
-  async arrange(
-    { guests, postgresCopies }: { guests: readonly ServiceName[]; postgresCopies: number },
-  ): Promise<void> {
-    const { node, listedVolumes } = this.get("postgres");
-    // Otherwise the mirror of the round could lose its copy.
-    if (listedVolumes.some(hasSurplus)) postgresCopies = 3;
+  async arrange({ guests, postgres, isUpgraded }: Arrangement): Promise<void> {
+    const { node } = this.get("postgres");
     await allEnded(this.#databases.map(async (service) => {
-      const { name, storage } = service, copies = name === "postgres" ? postgresCopies : storage.copies;
+      const { name, storage } = service, chosen = name === "postgres" ? postgres : storage;
       const run = async (...args: string[]) => {
         service.isOperated = true;
-        const outcome = await this.#run(this.#desk, args);
-        this.#log(`${args.join(" ")} → ${outcome}`);
-        return outcome.startsWith("0 ");
+        this.#log(`${args.join(" ")} → ${await this.#run(this.#desk, args)}`);
       };
-      const changed = service.listedVolumes.find(({ wantedCopies = 1 }) => wantedCopies !== copies);
-      if (changed) await run(...setCopies(service, copies));
-      if (storage.minCopies !== undefined && service.minCopies !== storage.minCopies) {
-        await this.#machines.insist(this.#desk, [
-          "volume",
-          "set",
-          service.volumes[0],
-          "--min-copies",
-          `${storage.minCopies}`,
-        ]);
-        service.minCopies = storage.minCopies;
-        service.isOperated = true;
+      if (!service.listedVolumes.every((volume) => hasCopies(volume, { ...chosen, isUpgraded }))) {
+        await run(...setCopies(service, chosen));
       }
       if (guests.includes(name) && service.node !== node) {
         await run("move", `${name}/db`, "--to", nodeName(node), "--min-uptime", "1ms");
@@ -181,7 +173,7 @@ export class Services implements AsyncDisposable {
       case "restore":
         return await this.#restore(service, action);
       case "set-copies":
-        return await run(...setCopies(service, action.copies));
+        return await run(...setCopies(service, action));
       case "remove": {
         service.mayBeOff = true;
         const removal: Command = { beganMs: Date.now() };
@@ -198,11 +190,6 @@ export class Services implements AsyncDisposable {
     for (const service of this.#all) {
       if (service.replicas.some((replica) => replica.node === node)) service.isOperated = true;
     }
-  }
-
-  /** Records that the operator declares a node lost, which can lower `min_copies`. */
-  losing(): void {
-    for (const service of this.#all) service.minCopies = undefined;
   }
 
   /** Reports whether a volume is out of reach and will not fail over: it is not meant to, or an operation may prevent it. */
@@ -499,7 +486,11 @@ export class Services implements AsyncDisposable {
   }
 }
 
-function setCopies({ volumes, size, listedVolumes }: Service, copies: number): string[] {
+function setCopies({ volumes, size, listedVolumes }: Service, { copies, minCopies }: Copies): string[] {
   const isConverted = copies > 1 && !listedVolumes[0]?.copies;
-  return ["volume", "set", volumes[0], "--copies", `${copies}`, ...isConverted ? ["--size", size] : []];
+  return [
+    ...["volume", "set", volumes[0], "--copies", `${copies}`],
+    ...minCopies === undefined ? [] : ["--min-copies", `${minCopies}`],
+    ...isConverted ? ["--size", size] : [],
+  ];
 }

@@ -9,6 +9,7 @@ export interface ListedVolume {
   problem?: string;
   copies?: { node: string; state: string }[];
   wantedCopies?: number;
+  minCopies?: number;
   /** Decimal. */
   capacityBytes?: string;
   grows?: boolean;

@@ -8,6 +8,7 @@ import { commandLine } from "../../e2e/support/processes.ts";
 import { until } from "../../support/until.ts";
 import type { Machines } from "../machines.ts";
 import { nodeIndex } from "../model.ts";
+import type { Copies } from "../service.ts";
 import { firstDifference } from "./sparse_files.ts";
 
 /** Time in which the requests of a stopped front end reach all copies, milliseconds. */
@@ -36,6 +37,16 @@ export function isRepaired(volume: ListedVolume | undefined): volume is ListedVo
   if (volume === undefined) return false;
   const { problem, copies = [], wantedCopies = 0 } = volume;
   return !problem && copies.length >= wantedCopies && inSync(volume).length === copies.length;
+}
+
+/** Reports whether a volume has the settings that its owner has chosen. Only an upgraded cluster owes it the defaults. */
+export function hasCopies(
+  { wantedCopies = 1, minCopies = 1 }: ListedVolume,
+  chosen: Copies & { isUpgraded: boolean },
+): boolean {
+  if (chosen.copies === 1) return wantedCopies === 1;
+  if (chosen.minCopies !== undefined) return wantedCopies === chosen.copies && minCopies === chosen.minCopies;
+  return chosen.isUpgraded ? wantedCopies === 3 && minCopies === 2 : wantedCopies >= chosen.copies;
 }
 
 /** Reports whether a volume has too many copies, as it does for two minutes after a move to a node without one. */

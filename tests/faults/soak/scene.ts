@@ -21,7 +21,7 @@ export class Scene {
 
   async deploy(): Promise<void> {
     const { machines, clients } = this, agent = machines.agent(0)!, file = `${this.dir}/compose.yaml`;
-    const db = { ...POSTGRES, image: IMAGE, volumes: [`pg:${DATA}`] };
+    const db = { ...POSTGRES, image: IMAGE, restart: "always", volumes: [`pg:${DATA}`] };
     const pg = { "x-hypercore": { copies: 2, size: "384m" } };
     await Deno.writeTextFile(file, JSON.stringify({ services: { db }, volumes: { pg } }));
     await agent.ok("deploy", "--yes", "--no-in-place", "-p", "shop", "-f", file);
