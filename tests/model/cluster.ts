@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { existsSync, statSync } from "node:fs";
+import { fakeSystemd } from "../e2e/support/fake_systemd.ts";
 import { isWhole, joinAddress } from "../e2e/support/live_cluster.ts";
 import { Machine } from "../e2e/support/machine.ts";
 import { buildImage, dockerArchiveTar } from "../support/images.ts";
@@ -9,10 +10,13 @@ import { until } from "../support/until.ts";
 
 const NODES = 3;
 
-/** Three machines with real agents, which have the images `ledger:1` and `ledger:2`. Many sequences run on one cluster. */
+/** Three machines with real agents, which have the images `ledger:1` to `ledger:3`. Many sequences run on one cluster. */
 export class ModelCluster implements AsyncDisposable {
   readonly machines: Machine[] = [];
   readonly #withDocker = new Set<Machine>();
+  readonly #systemStates = new Map<Machine, (state: "stopping") => Promise<void>>();
+  /** The stand-ins for systemd, which must outlive the agents. */
+  readonly #systemds = new AsyncDisposableStack();
 
   private constructor(
     /** Directory with the agents' logs. Scripts know it as $OFFICE. */
@@ -29,6 +33,7 @@ export class ModelCluster implements AsyncDisposable {
       (dir) => Deno.remove(dir, { recursive: true }),
     );
     const cluster = new ModelCluster(office, owned);
+    owned.use(cluster.#systemds);
     await buildPrograms(office);
     const lan = owned.use(await TestLan.create(NODES));
     const flags = ["--profile=lan", "--failback-after=2s", "--respawn-on-node-failure"];
@@ -68,6 +73,21 @@ export class ModelCluster implements AsyncDisposable {
     }
   }
 
+  /** Shuts all machines down cleanly and at once, as a UPS does, and boots them again. */
+  async shutDownAll(): Promise<void> {
+    await Promise.all(this.machines.map(async (machine) => {
+      await this.#systemStates.get(machine)!("stopping");
+      await machine.shutDown();
+    }));
+    await this.#startAll();
+  }
+
+  /** Cuts the power of all machines at once, and boots them again. */
+  async cutAllPower(): Promise<void> {
+    await Promise.all(this.machines.map((machine) => machine.cutPower()));
+    await this.#startAll();
+  }
+
   /**
    * Runs `action`. If the machine's agent syncs `syncs` times meanwhile, it is killed right after the last of those syncs, and started
    * again as by systemd. Returns the result of `action`, and the number of syncs that were counted.
@@ -101,9 +121,16 @@ export class ModelCluster implements AsyncDisposable {
     return this.owned.disposeAsync();
   }
 
+  async #startAll(): Promise<void> {
+    for (const machine of this.machines) await this.#boot(machine);
+    await Promise.all(this.machines.map(({ agent }) => agent.run()));
+    await this.#untilWhole();
+  }
+
   async #boot(machine: Machine): Promise<void> {
     await machine.boot();
     const { agent } = machine;
+    this.#systemStates.set(machine, await fakeSystemd(agent, this.#systemds, machine.searchPath));
     const countdown = `SYNC_COUNTDOWN=${this.dir}/${agent.name}.countdown`;
     agent.wrapper = [...agent.wrapper, `LD_PRELOAD=${this.dir}/kill_after_sync.so`, countdown];
   }
@@ -121,7 +148,7 @@ async function buildPrograms(dir: string): Promise<void> {
   };
   await compile("cc", "-shared", "-fPIC", "-o", `${dir}/kill_after_sync.so`, "kill_after_sync.c");
   const images = [];
-  for (const version of [1, 2]) {
+  for (const version of [1, 2, 3]) {
     await compile("musl-gcc", "-static", `-DVERSION=${version}`, "-o", `${dir}/ledger`, "ledger.c");
     const layer = {
       ledger: { bytes: await Deno.readFile(`${dir}/ledger`), mode: 0o755 },

@@ -1,6 +1,8 @@
-// The service of the model-based test. It keeps one row per line in /data/rows. VERSION is 1 or 2.
+// The service of the model-based test. It keeps one row per line in /data/rows. VERSION is 1, 2 or 3.
+// Version 3 migrates the data, and then fails. So does any version if FAIL is set.
 //
 //   ledger serve NAME   locks the data, and serves HTTP: "GET /ROW" stores a row, and each response has the version and all rows
+//                       "GET /late-ROW" keeps a row in memory, and writes it without a sync when the server is stopped
 //   ledger job ROW      stores a row without the lock, as a client of a database would
 //   ledger check        succeeds once the server listens
 #define _GNU_SOURCE
@@ -16,6 +18,7 @@
 #include <unistd.h>
 
 static char rows[1 << 20];
+static char late_rows[1024];
 
 static int must(int result, const char *what) {
   if (result >= 0) return result;
@@ -41,11 +44,11 @@ static void store(const char *row) {
   close(directory);
 }
 
-// Version 2 migrates the data. Version 1 cannot handle migrated data, and leaves evidence that it has tried.
+// Later versions migrate the data. Version 1 cannot handle migrated data, and leaves evidence that it has tried.
 static void migrate(void) {
   load();
   int is_migrated = strstr(rows, "\nmigrated\n") != NULL;
-  if (VERSION == 2 && !is_migrated) store("migrated");
+  if (VERSION > 1 && !is_migrated) store("migrated");
   if (VERSION == 1 && is_migrated) store("downgraded");
 }
 
@@ -57,7 +60,11 @@ static void respond(int client) {
     count = read(client, request + size, sizeof request - 1 - size);
     if (count <= 0) return;
   }
-  if (sscanf(request, "GET /%63[a-z0-9-]", row) == 1) store(row);
+  if (sscanf(request, "GET /%63[a-z0-9-]", row) == 1) {
+    size_t used = strlen(late_rows);
+    if (strncmp(row, "late-", 5)) store(row);
+    else snprintf(late_rows + used, sizeof late_rows - used, "\n%s\n", row);
+  }
   load();
   dprintf(client, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %zu\r\n\r\n%d\n%s", strlen(rows) + 2, VERSION, rows);
 }
@@ -65,6 +72,7 @@ static void respond(int client) {
 // Like a database, the server takes a moment to shut down, and holds its lock meanwhile.
 static void stop(int signal) {
   usleep(300000);
+  if (*late_rows) must(write(open("/data/rows", O_WRONLY | O_APPEND), late_rows, strlen(late_rows)), "write");
   _exit(0);
 }
 
@@ -82,6 +90,7 @@ int main(int argc, char **argv) {
   int lock = must(open("/data/lock", O_RDWR | O_CREAT, 0644), "open");
   if (flock(lock, LOCK_EX | LOCK_NB) != 0) store("second-writer");
   migrate();
+  if (VERSION == 3 || getenv("FAIL")) return 1;
   setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
   must(bind(listener, (void *)&address, sizeof address), "bind");
   must(listen(listener, 64), "listen");

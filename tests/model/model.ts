@@ -48,6 +48,10 @@ export interface Model {
   previous?: Definition;
   /** Whether `update` is the reason why the file has another image than the service. */
   isUpdated: boolean;
+  /** Whether `db` has a version that has migrated its data and then failed. `deployed` is the definition before that. */
+  hasUpdateFailed: boolean;
+  /** Whether the cluster has seen version 1 on the data of `db`, and afterwards its migration. Version 1 then needs consent. */
+  isVersion1Outdated: boolean;
   /** The deployed services. With `unknown`, both a running and a stopped service are right. */
   services: Partial<Record<Role, "running" | "stopped" | "unknown">>;
   data: Data;
@@ -80,6 +84,7 @@ const isDeployed = (model: Model) => isInCluster(model) && model.services.db !==
 const isDown = (model: Model) => isInCluster(model) && model.services.db === undefined;
 const isRunning = (model: Model) =>
   isDeployed(model) && Object.values(model.services).every((state) => state === "running");
+const isIntact = (model: Model) => isDeployed(model) && !model.hasUpdateFailed;
 const isManaged = ({ setup }: Model) => setup === "mirrored" || setup === "backed-up";
 const isCopied = (model: Model) => isInCluster(model) && model.setup.startsWith("copied");
 const isFileDeployed = ({ file, deployed }: Model) => JSON.stringify(file) === JSON.stringify(deployed);
@@ -108,7 +113,10 @@ function removalOf(role: Role): Command {
     weight: 3,
     isPossible: (model) =>
       isInCluster(model) && !model.services[role] && dataInCluster(model)[role] !== undefined,
-    apply: ({ data }) => void delete data[role],
+    apply(model) {
+      delete model.data[role];
+      if (role === "db") model.isVersion1Outdated = false;
+    },
     needsQuiet: true,
   };
 }
@@ -133,10 +141,17 @@ const TABLE = {
   "from-docker": { weight: 20, isPossible: ({ place }) => place === "docker", apply: fromDocker, syncs: 190 },
   "to-docker": {
     weight: 3,
-    isPossible: (model) => isInCluster(model) && isFileDeployed(model) && model.data.db !== undefined,
+    isPossible: (model) =>
+      isInCluster(model) && isFileDeployed(model) && model.data.db !== undefined && !model.hasUpdateFailed,
     apply(model) {
       const { mail } = model.services;
-      Object.assign(model, { place: "docker", points: [], previous: undefined, isUpdated: false });
+      Object.assign(model, {
+        place: "docker",
+        points: [],
+        previous: undefined,
+        isUpdated: false,
+        isVersion1Outdated: false,
+      });
       model.services = model.data.mail ? { mail: "unknown" } : {};
       start(model, mail === "running" ? ROLES : ["db", "web"]);
     },
@@ -167,17 +182,26 @@ const TABLE = {
   "stop": {
     weight: 2,
     isPossible: isDeployed,
-    apply({ services }) {
-      for (const role of ROLES) services[role] &&= "stopped";
-    },
+    apply: stop,
     syncs: 5,
   },
+  // The services save rows as they stop, and all nodes lose their power as soon as the command returns.
+  "stop-then-power-cut": {
+    weight: 2,
+    isPossible: (model) => model.setup === "mirrored" && isRunning(model),
+    apply: stop,
+    needsQuiet: true,
+  },
+  // A second replica must be rejected, because it would write to the same data.
+  "scale-out": { weight: 2, isPossible: isRunning, apply() {} },
+  "scale-to-0-and-back": { weight: 1, isPossible: isRunning, apply: forgetRevisions },
   "down": { weight: 4, isPossible: isDeployed, apply: down, syncs: 15 },
   "down-v": {
     weight: 3,
     isPossible: isDeployed,
     apply(model) {
       delete model.data.db;
+      model.isVersion1Outdated = false;
       if (model.services.mail) delete model.data.mail;
       down(model);
     },
@@ -189,16 +213,33 @@ const TABLE = {
     isPossible: isRunning,
     apply(model) {
       model.previous = model.deployed;
-      model.deployed = { ...model.deployed, version: otherVersion(model.deployed) };
+      deploy(model, { ...model.deployed, version: otherVersion(model.deployed) });
       model.isUpdated = true;
       open(model, "db");
     },
     syncs: 15,
   },
+  // Version 3 migrates the data and fails. The earlier version must not return by itself.
+  "failed-update": {
+    weight: 4,
+    isPossible: isRunning,
+    apply(model) {
+      noteMigration(model);
+      addRow(model, "db", MIGRATED);
+      model.services.db = "stopped";
+      Object.assign(model, { previous: model.deployed, hasUpdateFailed: true });
+    },
+  },
+  // An edit that keeps the image rolls back by itself.
+  "failed-edit": {
+    weight: 2,
+    isPossible: (model) => isRunning(model) && isFileDeployed(model) && !model.isUpdated,
+    apply: forgetRevisions,
+  },
   "run": {
     weight: 4,
     // In both cases the job must have the service's version.
-    isPossible: (model) => isDeployed(model) && (model.isUpdated || isFileDeployed(model)),
+    isPossible: (model) => isIntact(model) && (model.isUpdated || isFileDeployed(model)),
     apply(model) {
       open(model, "db");
       addRow(model, "db", JOB_ROW);
@@ -206,15 +247,17 @@ const TABLE = {
   },
   "rollback": {
     weight: 6,
-    isPossible: (model) => isRunning(model) && model.previous !== undefined,
+    isPossible: (model) => (isRunning(model) || model.hasUpdateFailed) && model.previous !== undefined,
     apply(model) {
-      Object.assign(model, { deployed: model.previous, previous: undefined, isUpdated: false });
+      deploy(model, model.previous!);
+      Object.assign(model, { previous: undefined, isUpdated: false });
+      model.services.db = "running";
       open(model, "db");
     },
   },
   "backup": {
     weight: 16,
-    isPossible: (model) => isDeployed(model) && model.setup !== "plain" && model.points.length < 2,
+    isPossible: (model) => isIntact(model) && model.setup !== "plain" && model.points.length < 2,
     apply(model) {
       const { file, deployed, points } = model;
       points.push(structuredClone({ data: dataInCluster(model), file, version: deployed.version }));
@@ -245,6 +288,8 @@ const TABLE = {
   "checkout-elsewhere": { weight: 2, isPossible: canCheckOut, apply: forgetRevisions },
   "home-reboots": { weight: 1, isPossible: isInCluster, apply() {} },
   "other-node-reboots": { weight: 1, isPossible: isInCluster, apply() {} },
+  // The services save rows as they stop.
+  "all-shut-down": { weight: 2, isPossible: isInCluster, apply() {}, needsQuiet: true },
   // The owner runs `checkout` and `up` on another node while the home node is dead.
   "home-dies": {
     weight: 3,
@@ -270,6 +315,8 @@ export function newModel(setup: Setup): Model {
     file,
     deployed: { ...file },
     isUpdated: false,
+    hasUpdateFailed: false,
+    isVersion1Outdated: false,
     services: {},
     data: {},
     isMailInDocker: false,
@@ -282,6 +329,11 @@ export function addRow({ data }: Model, role: Role, row: string): void {
   data[role] = [...new Set([...data[role] ?? [], row])];
 }
 
+/** Reports whether a command must be rejected without consent, because it would start `version` on migrated data. */
+export function needsConsent({ isVersion1Outdated, data }: Model, version: 1 | 2): boolean {
+  return version === 1 && isVersion1Outdated && !!data.db?.includes(MIGRATED);
+}
+
 /** After an interrupted command, its repetition may or may not have created a further revision. */
 export function forgetRevisions(model: Model): void {
   model.previous = undefined;
@@ -291,7 +343,7 @@ function up(model: Model): void {
   const { file, deployed } = model;
   const hasSameNames = file.isServiceRenamed === deployed.isServiceRenamed &&
     file.isDirectoryRenamed === deployed.isDirectoryRenamed;
-  model.previous = isDeployed(model) && hasSameNames && !isFileDeployed(model) ? deployed : undefined;
+  model.previous = isIntact(model) && hasSameNames && !isFileDeployed(model) ? deployed : undefined;
   model.place = "cluster";
   start(model, ["db", "web"]);
 }
@@ -310,12 +362,25 @@ function dataInCluster({ data, isMailInDocker }: Model): Data {
 
 /** Starts services as the Compose file defines them. */
 function start(model: Model, roles: readonly Role[]): void {
-  model.deployed = { ...model.file };
+  deploy(model, { ...model.file });
   model.isUpdated = false;
   for (const role of roles) {
     model.services[role] = "running";
     if (role === "mail") model.isMailInDocker = false;
     open(model, role);
+  }
+}
+
+function deploy(model: Model, definition: Definition): void {
+  if (definition.version === 1) model.isVersion1Outdated = false;
+  else noteMigration(model);
+  model.deployed = definition;
+  model.hasUpdateFailed = false;
+}
+
+function noteMigration(model: Model): void {
+  if (isRunning(model) && model.deployed.version === 1 && !model.data.db?.includes(MIGRATED)) {
+    model.isVersion1Outdated = true;
   }
 }
 
@@ -327,7 +392,13 @@ function open(model: Model, role: Role): void {
   else if (rows.includes(MIGRATED)) addRow(model, role, DOWNGRADED);
 }
 
+function stop(model: Model): void {
+  for (const role of ROLES) model.services[role] &&= "stopped";
+  if (model.hasUpdateFailed) forgetRevisions(model);
+}
+
 function down(model: Model): void {
+  model.hasUpdateFailed = false;
   model.services = {};
   model.previous = undefined;
 }
@@ -336,6 +407,8 @@ function restore(model: Model, point: RestorePoint): void {
   const { services, deployed } = model;
   Object.assign(model.data, structuredClone(point.data));
   model.isUpdated = false;
+  model.isVersion1Outdated = false;
+  if (model.hasUpdateFailed) forgetRevisions(model);
   if (services.db && deployed.version !== point.version) services.db = "stopped";
   if (!isManaged(model)) return;
   // A managed directory goes back as a whole, with its Compose file.

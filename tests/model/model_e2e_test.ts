@@ -4,10 +4,10 @@ import { ModelCluster } from "./cluster.ts";
 import { play } from "./play.ts";
 import { formatSequence, randomSequence } from "./sequence.ts";
 
-/** One mirrored project that is restored after `down -v`, and one whose data file is copied. Choose new seeds if the commands change. */
-const SEEDS = [767, 1903];
+/** One mirrored project that is restored after `down -v`, and one with a copied data file and a failed update. Choose new seeds if the commands change. */
+const SEEDS = [14860, 2280];
 /** Docker, power cuts and a failing restore take too long for the gate. */
-const WITHOUT = /compose|docker|reboots|dies|before-rename/;
+const WITHOUT = /compose|docker|reboots|dies|shut-down|power-cut|before-rename/;
 const STEPS = 8;
 
 Deno.test("random commands of an owner leave the data as the model expects", async (t) => {

@@ -11,12 +11,13 @@ import {
   forgetRevisions,
   JOB_ROW,
   type Model,
+  needsConsent,
   newModel,
   type Setup,
 } from "./model.ts";
-import { composeFile, directoryOf, type Identity } from "./project.ts";
+import { composeFile, directoryOf, type Identity, webServiceOf } from "./project.ts";
 import type { Step } from "./sequence.ts";
-import { Violation } from "./violation.ts";
+import { type Rule, Violation } from "./violation.ts";
 import { Visitor } from "./visitor.ts";
 
 /** Flags of the first `up` in the cluster. */
@@ -51,6 +52,8 @@ export class Owner {
   /** For each restore point of the model, a time at which it was the newest. */
   #backupTimes: string[] = [];
   #directoryCount = 0;
+  /** The command that the latest failed update has advised, without its `--yes`. */
+  #advisedRollback = "";
   readonly #formerHomeNodes: Machine[] = [];
   /** The interruption that the current step still has to suffer. */
   #kill: Step["kill"];
@@ -148,14 +151,41 @@ export class Owner {
         const target = name === "stop" ? ` ${this.#name}` : "";
         return void await this.#insist(`${hypercore}${profile} ${verb}${target}`, name);
       }
-      case "update":
-        return void await this.#insist(
-          `hypercore update ${this.#name}/db --image ledger:${3 - this.model.deployed.version}`,
+      case "stop-then-power-cut":
+        await this.#prepareForPowerCut();
+        await this.#visitor.write("late-");
+        await this.#must(`hypercore stop ${this.#name}`);
+        await this.cluster.cutAllPower();
+        return await this.#untilDirectoryReturns();
+      case "scale-out":
+        await this.#expectRejection(`hypercore scale ${this.#name}/db=2`, "one writer");
+        return await this.#expectRejection(
+          `hypercore scale ${this.#name}/${webServiceOf(this.model.deployed)}=2`,
+          "one writer",
         );
+      case "scale-to-0-and-back":
+        await this.#insist(`hypercore scale ${this.#name}/db=0`);
+        return void await this.#insist(`hypercore scale ${this.#name}/db=1`);
+      case "update": {
+        const version = this.model.deployed.version === 1 ? 2 : 1;
+        return await this.#startVersion(
+          `hypercore update ${this.#name}/db --image ledger:${version}`,
+          version,
+        );
+      }
+      case "failed-update":
+        return await this.#failUpdate();
+      case "failed-edit":
+        await this.#writeProject({ isBroken: true });
+        await this.#expectRejection(`${hypercore} up --yes`, "working site");
+        return await this.#writeProject();
       case "run":
         return void await this.#insist(`${hypercore} run --rm --yes db job ${JOB_ROW}`);
       case "rollback":
-        return void await this.#insist(`hypercore rollback ${this.#name}`);
+        return await this.#startVersion(
+          this.model.hasUpdateFailed ? this.#advisedRollback : `hypercore rollback ${this.#name}`,
+          this.model.previous!.version,
+        );
       case "backup":
         await this.#insist(`hypercore backup ${this.#name}`);
         this.#backupTimes = [
@@ -192,6 +222,10 @@ export class Owner {
         return await this.cluster.withoutPower(this.#nextMachine(), () => Promise.resolve()).then(() =>
           this.#untilInSync()
         );
+      case "all-shut-down":
+        await this.#visitor.write("late-");
+        await this.cluster.shutDownAll();
+        return await this.#untilDirectoryReturns();
       case "home-dies":
         await this.#prepareForPowerCut();
         return await this.#withoutHome(async () => {
@@ -203,11 +237,34 @@ export class Owner {
 
   async #up(flags = ""): Promise<void> {
     const setupFlags = this.model.place === "cluster" ? "" : SETUP_FLAGS[this.model.setup];
+    if (needsConsent(this.model, this.model.file.version)) {
+      await this.#expectRejection(`${this.#hypercore} up --remove-orphans`, "expected data");
+    }
     const line = `${this.#hypercore} up --yes --remove-orphans ${flags} ${setupFlags}`;
     await this.#insist(
       line.replaceAll(/ +/g, " ").trim(),
       flags.includes("--from-docker") ? "from-docker" : undefined,
     );
+  }
+
+  /** Runs a command that starts a version of `db`, with the owner's consent if the command asks for it. */
+  async #startVersion(line: string, version: 1 | 2): Promise<void> {
+    if (needsConsent(this.model, version)) await this.#expectRejection(line, "expected data");
+    await this.#insist(line);
+  }
+
+  async #failUpdate(): Promise<void> {
+    const { code, output } = await this.#run(`hypercore update ${this.#name}/db --image ledger:3 --yes`);
+    const rollback = /(hypercore rollback [\w ]+) --yes/.exec(output)?.[1];
+    if (code === 0 || rollback === undefined) {
+      throw new Violation("working site", "a failed update reports success, or does not advise a rollback");
+    }
+    this.#advisedRollback = rollback;
+  }
+
+  async #expectRejection(line: string, rule: Rule): Promise<void> {
+    const { code } = await this.#run(line);
+    if (code === 0) throw new Violation(rule, "a command that must fail has succeeded", line);
   }
 
   async #toDocker(): Promise<void> {
@@ -245,7 +302,11 @@ export class Owner {
       if (this.model.setup === "mirrored") await this.#visitor.untilServed();
     });
     this.#home = home;
-    await until("", async () => (await home.attempt(`cat ${this.#dir}/compose.yaml`)).code === 0).catch(
+    await this.#untilDirectoryReturns();
+  }
+
+  async #untilDirectoryReturns(): Promise<void> {
+    await until("", async () => (await this.#home.attempt(`cat ${this.#dir}/compose.yaml`)).code === 0).catch(
       () => {
         throw new Violation("working site", "the project's directory does not return to its home node");
       },
@@ -306,9 +367,9 @@ export class Owner {
     return machines[(machines.indexOf(this.#home) + 1) % machines.length];
   }
 
-  async #writeProject(): Promise<void> {
+  async #writeProject({ isBroken = false } = {}): Promise<void> {
     const { file } = this.model;
-    const text = composeFile(file, this.options);
+    const text = composeFile(file, { ...this.options, isBroken });
     await this.#home.run(
       `mkdir -p ${this.#dir}/${directoryOf(file)}; echo '${text}' >${this.#dir}/compose.yaml`,
     );

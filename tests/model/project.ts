@@ -8,10 +8,10 @@ export interface Identity {
   firstPort: number;
 }
 
-/** Returns the Compose file, on one line. */
+/** Returns the Compose file, on one line. With `isBroken`, a setting makes `db` fail. */
 export function composeFile(
   definition: Definition,
-  { identity, setup }: { identity: Identity; setup: Setup },
+  { identity, setup, isBroken }: { identity: Identity; setup: Setup; isBroken?: boolean },
 ): string {
   const file = setup === "copied-file" ? "/rows" : "";
   const service = (role: Role, mount: string) => ({
@@ -28,14 +28,22 @@ export function composeFile(
     },
   });
   const services = {
-    db: { ...service("db", "data:/data"), environment: { EDITS: `${definition.edits}` } },
-    [definition.isServiceRenamed ? "front" : "web"]: service(
+    db: {
+      ...service("db", "data:/data"),
+      environment: { EDITS: `${definition.edits}`, ...isBroken && { FAIL: "1" } },
+    },
+    [webServiceOf(definition)]: service(
       "web",
       `./${directoryOf(definition)}${file}:/data${file}`,
     ),
     mail: { ...service("mail", "mail:/data"), profiles: ["mail"] },
   };
   return JSON.stringify({ services, volumes: { data: {}, mail: {} } });
+}
+
+/** Returns the name of the service with the role `web`. */
+export function webServiceOf({ isServiceRenamed }: Definition): string {
+  return isServiceRenamed ? "front" : "web";
 }
 
 /** Returns the name of the writable directory. */

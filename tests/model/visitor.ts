@@ -33,11 +33,11 @@ export class Visitor {
     private readonly host: () => TestHost,
   ) {}
 
-  /** Writes a row to each service that should run. Adds the confirmed rows to the model. */
-  async write(): Promise<void> {
+  /** Writes a row to each service that should run. Adds the confirmed rows to the model. A `late-` row reaches the disk only when its service is stopped. */
+  async write(prefix: "" | "late-" = ""): Promise<void> {
     await Promise.all(
       this.#running().map(async (role) => {
-        const row = `${role}-${++this.#rowCount}`;
+        const row = `${prefix}${role}-${++this.#rowCount}`;
         if (await this.#request(role, row)) addRow(this.model, role, row);
         else this.#unconfirmed.add(row);
       }),

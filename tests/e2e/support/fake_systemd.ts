@@ -8,6 +8,7 @@ import type { LiveAgent } from "./live_agent.ts";
 export async function fakeSystemd(
   agent: LiveAgent,
   stack: AsyncDisposableStack,
+  searchPath = agent.searchPath,
 ): Promise<(state: "running" | "stopping") => Promise<void>> {
   stack.defer(() => removeIfEmpty(`${agent.namespace}-shims`));
   const socket = `${agent.dir}/notify`;
@@ -20,8 +21,12 @@ export async function fakeSystemd(
   });
   await Deno.mkdir(`${agent.dir}/bin`);
   const setSystemState = (state: string) =>
-    Deno.writeTextFile(`${agent.dir}/bin/systemctl`, `#!/bin/sh\necho ${state}\n`, { mode: 0o755 });
+    Deno.writeTextFile(
+      `${agent.dir}/bin/systemctl`,
+      `#!/bin/sh\n[ "$1" = is-system-running ] && echo ${state}\n`,
+      { mode: 0o755 },
+    );
   await setSystemState("running");
-  agent.wrapper = ["env", `NOTIFY_SOCKET=${socket}`, `PATH=${agent.dir}/bin:${agent.searchPath}`];
+  agent.wrapper = ["env", `NOTIFY_SOCKET=${socket}`, `PATH=${agent.dir}/bin:${searchPath}`];
   return setSystemState;
 }

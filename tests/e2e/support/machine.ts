@@ -50,6 +50,11 @@ export class Machine implements AsyncDisposable {
     return this.node.agent;
   }
 
+  /** The PATH of the agent and of scripts. */
+  get searchPath(): string {
+    return this.options.searchPath;
+  }
+
   /** Does what systemd does before it starts the agent. */
   async boot(): Promise<void> {
     await boot(this.node, this.options.lan, this.options.index);
@@ -68,6 +73,13 @@ export class Machine implements AsyncDisposable {
     const atMs = performance.now();
     await this.node.powerCut();
     return atMs;
+  }
+
+  /** Stops the agent and syncs the disk before the power goes off, as systemd does. */
+  async shutDown(): Promise<void> {
+    await this.agent.end("SIGTERM");
+    await this.node.disk.sync();
+    await this.cutPower();
   }
 
   /** Runs a script as root in /srv, until its first failure. */
