@@ -130,6 +130,18 @@ export interface DockerInfo {
   SecurityOptions: string[] | null;
 }
 
+/** A path in which a container differs from its image. */
+export interface FileChange {
+  kind: "added" | "changed" | "deleted";
+  path: string;
+}
+
+/** The meaning of the first letter in each line of `docker container diff`. */
+const CHANGE_KINDS = new Map<string, FileChange["kind"]>([["A", "added"], ["C", "changed"], [
+  "D",
+  "deleted",
+]]);
+
 /**
  * A client for the Docker engine. It runs the `docker` CLI, so that the user's contexts and DOCKER_HOST
  * apply. Failures are thrown as {@linkcode CommandError}.
@@ -203,6 +215,15 @@ export class DockerEngine {
     const label = `com.docker.compose.project${project === undefined ? "" : `=${project}`}`;
     const filters = ["--filter=dangling=false", `--filter=label=${label}`];
     return await this.inspect("image", await this.#list(["image", "ls", ...filters]));
+  }
+
+  /** Returns how a container's own file system, without its mounts, differs from the container's image. */
+  async changedFiles(id: string): Promise<FileChange[]> {
+    return (await this.#run(["container", "diff", "--", id])).split("\n").flatMap((line) => {
+      const kind = CHANGE_KINDS.get(line[0]);
+      // Docker does not escape the line breaks in a file's name, so a line can also be the rest of a name.
+      return kind !== undefined && line.startsWith(" /", 1) ? { kind, path: line.slice(2) } : [];
+    });
   }
 
   /** Inspects Docker objects by name or id. Omits objects that do not exist. */

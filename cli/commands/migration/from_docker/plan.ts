@@ -9,6 +9,7 @@ import { containersOf, hostnamesOf, type MigrationSource, type VolumeCopy, volum
 import type { DockerEngine } from "../docker/engine.ts";
 import { directoriesOf, type DockerProject, nameOf } from "../docker/project.ts";
 import type { Planned } from "../../apps/plan/planned.ts";
+import { type UnmountedFiles, unmountedFilesLines } from "./unmounted_files.ts";
 
 /** What a migration from Docker will do. */
 export interface MigrationPlan extends MigrationSource {
@@ -22,6 +23,7 @@ export interface MigrationPlan extends MigrationSource {
   images: TakenImage[];
   /** A message for each service that would get a different image version than it ran in Docker. */
   otherVersions: string[];
+  unmountedFiles: UnmountedFiles[];
   /** The ID mappings, if Docker runs its containers in user namespaces. */
   idMaps?: IdMaps;
 }
@@ -60,6 +62,7 @@ export function planText(plan: MigrationPlan): string {
         formatBytes(sizeBytes)
       })`
     ),
+    ...unmountedFilesLines(plan.unmountedFiles),
     ...exposedServices(plan).map((name) =>
       `! clients reach ${name} on the host network as soon as it starts; if the migration then fails, Docker runs the project again, and what those clients wrote stays only in the cluster`
     ),
@@ -140,6 +143,7 @@ export function planJson(plan: MigrationPlan) {
       sizeBytes: image.Size,
     })),
     hostnames: Object.values(hostnamesOf(plan)),
+    unmountedFiles: plan.unmountedFiles,
   };
 }
 

@@ -7,7 +7,7 @@ import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
+import { containersOf, type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
@@ -23,6 +23,7 @@ import {
   without,
   writtenPaths,
 } from "../docker/project.ts";
+import { findUnmountedFiles } from "./unmounted_files.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { entriesAt } from "../../apps/mounts/content.ts";
@@ -131,6 +132,10 @@ export async function survey(
     }),
     kept: all.filter(({ volume }) => kept.includes(volume)),
     ...await findImages(move, engine),
+    unmountedFiles: await withElapsedTime(
+      findUnmountedFiles(move.application.services.flatMap((each) => containersOf(each, project)), engine),
+      { label: "looking for files outside the volumes", io: deployment.io },
+    ),
     idMaps,
   };
 }
