@@ -25,6 +25,7 @@ export class DockerSite implements AsyncDisposable {
     write(
       `${this.dir}/bin/docker`,
       `#!/bin/sh
+echo "$*" >>${this.dir}/calls
 case "$*" in
   context*) echo unix:///run/docker.sock ;;
   info*) echo {} ;;
@@ -51,6 +52,11 @@ esac`,
     const result = await this.run(...args);
     assert.equal(result.code, 0, result.err);
     return result;
+  }
+
+  /** Returns the arguments of each call of `docker` so far. */
+  dockerCalls(): string[] {
+    return Deno.readTextFileSync(`${this.dir}/calls`).split("\n");
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

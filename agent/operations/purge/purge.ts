@@ -241,6 +241,7 @@ export class Purge {
       // over an application that root has deployed, with a purge that deletes nothing, followed by a deploy.
       home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared, existingIds }),
+      servedUntilMs: hasDocker ? stored.servedUntilMs : 0,
       // While the application still has a home node (the node with its project directory), keep the record of
       // its migration from Docker, and only mark it as purged. Otherwise the application would look as if
       // version 0.4.0 had migrated it, because that version set a home node but wrote no such record.

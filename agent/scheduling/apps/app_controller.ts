@@ -69,6 +69,7 @@ export interface AppControllerOptions {
   changes: Pick<AppChanges, "replace" | "followNodes">;
   garbage: Pick<AppGarbage, "collect">;
   appVolumes: Pick<AppVolumes, "of">;
+  homes: Pick<VolumeRecords["homes"], "assigned" | "assign">;
   placer: Pick<Placer, "place">;
   /**
    * Throws `precondition` if the old replica's node could not start the new replica. The old replica must
@@ -196,6 +197,7 @@ export class AppController implements Disposable {
         return await changes.followNodes(application, step.ids);
       case "forget":
         if (step.removesVolumes) await this.#removeVolumes(application, by);
+        await this.#leaveHome(application, step);
         await store.forget(application);
     }
   }
@@ -265,6 +267,20 @@ export class AppController implements Disposable {
     for (const volume of appVolumes.of(application)()) {
       if (volume.keptFor === undefined) await calls.removeVolume(volume, { by });
     }
+  }
+
+  /**
+   * Forgets the home node of a removed application, unless volumes remain or the project was migrated from
+   * Docker. Only the last step of a removal knows that the volumes are gone.
+   */
+  async #leaveHome(application: string, { removesVolumes }: { removesVolumes: boolean }): Promise<void> {
+    const { homes, appVolumes } = this.#options;
+    const home = homes.assigned(application);
+    // A home node without replicas was kept by an earlier attempt, which may since have deleted the revisions
+    // that name the volumes.
+    if (home === undefined || Object.keys(home.replicas).length === 0) return;
+    const isKept = home.isMovedIn || (!removesVolumes && appVolumes.of(application)().length > 0);
+    await homes.assign(application, isKept ? { ...home, replicas: {} } : undefined);
   }
 
   /** Returns the client that created the desired revision, for the audit logs of other nodes. */

@@ -6,6 +6,7 @@ import {
 import type { Application, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
 import { CLIENT, clientName, isAdmin, scopeOf } from "../../rpc/principal.ts";
 import { denied, limitRequest, Scope } from "../../rpc/scope.ts";
@@ -19,6 +20,7 @@ import type { AppStates } from "./app_states.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
+import { withConfirmedStops } from "./confirmed_stops.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import { changeSources, type SourceChangesOptions } from "./home_node/source_changes.ts";
@@ -69,7 +71,7 @@ export interface AppServiceOptions {
   dataImages: Pick<DataImages, "of">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
-  core: Pick<ClusterCore, "nodes" | "list">;
+  core: Pick<ClusterCore, "nodes" | "list" | "replicas" | "reads" | "unreachable">;
   store: AppStore;
   rollouts: RolloutSources;
   replicaStops: ReplicaStops;
@@ -87,6 +89,11 @@ export interface AppServiceOptions {
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
   const { changes, adoption, states, homes, backups, rollouts, replicaStops, jobs } = options;
+  const confirm = (
+    messages: AsyncIterable<RolloutMessage>,
+    replicas: ListedInstance[],
+    { signal }: HandlerContext,
+  ) => withConfirmedStops(messages, { replicas, core: options.core, states: rollouts.states, signal });
   const follow = (
     name: string,
     change: Change,
@@ -221,7 +228,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async *scale({ application, replicas }, context) {
       if (application === "") throw missing("scale", "application");
       if (Object.keys(replicas).length === 0) throw missing("scale", "replicas");
-      yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);
+      const removed = options.core.replicas(application)
+        .filter(({ workload }) => replicas[workload.sourceRequest!.replica!.service] === 0);
+      const change = await changes.scale(application, replicas, optionsOf(context));
+      yield* confirm(follow(application, change, context), removed, context);
     },
     restart({ application, service, furtherServices, graceMs }, context) {
       const services = [service, ...furtherServices].filter((name) => name !== "");
@@ -258,13 +268,16 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       );
     },
     async *remove({ application, removeVolumes: removesVolumes, onlyIfWithheld }, context) {
+      // The undo of a migration does not wait for a dead node, because the site is down until it has finished.
+      const replicas = onlyIfWithheld ? [] : options.core.replicas(application);
       const removal = await changes.remove(application, {
         ...optionsOf(context),
         removesVolumes,
         onlyIfWithheld,
       });
       await jobs.removeAll(application, optionsOf(context));
-      yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+      const messages = followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+      yield* confirm(messages, replicas, context);
     },
     listBuilds({ application }, context) {
       const deployed = rollouts.store.releases(application).map(({ service }) => service!);

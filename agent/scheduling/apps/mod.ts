@@ -253,6 +253,7 @@ export function openApps(options: AppsOptions): Apps {
     nodeName,
     dataGuard,
     garbage,
+    recordSync,
     view: appsView,
     store,
     locks: appLocks,
@@ -280,6 +281,7 @@ export function openApps(options: AppsOptions): Apps {
       changes,
       garbage,
       appVolumes,
+      homes: volumeRecords.homes,
       placer,
       checkReplacement: (replacement) =>
         checkReplacement({ nodeId, local, network, identity, log }, replacement),

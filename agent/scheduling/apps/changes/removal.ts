@@ -8,6 +8,7 @@ import { changesBetween } from "../core/plan.ts";
 import { claimsToStore } from "../inventory/claims.ts";
 import type { AppChangesOptions, ChangeOptions } from "./types.ts";
 import { baseOf, currentOf, inheritedNamesOf } from "./current.ts";
+import { refreshRecords } from "./fresh_records.ts";
 
 /** Marks applications for removal, and stores what a later deployment of the same name inherits. */
 export class Remover {
@@ -30,6 +31,15 @@ export class Remover {
   ): Promise<Removal> {
     const { store, locks, core, appVolumes, nodeId } = this.#options;
     const action = `remove "${name}"`;
+    // This node may have been away while the others completed the migration and opened its ports.
+    const isOutdated = onlyIfWithheld && !await refreshRecords(this.#options, options.signal);
+    if (isOutdated && !store.record(name)?.byMinority) {
+      throw refusal(
+        action,
+        "unavailable",
+        "most nodes are unreachable, and they may have let clients reach it",
+      );
+    }
     const lock = await locks.take(name, { action, ...options });
     try {
       const record = store.record(name);
@@ -58,7 +68,6 @@ export class Remover {
       if (onlyIfWithheld && !store.isWithheld(name)) {
         throw refusal(action, "already-exists", "it may already have served clients");
       }
-      await this.#leaveHome(name, { keepsVolumes: !removesVolumes && volumes().length > 0 });
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -82,9 +91,11 @@ export class Remover {
    * includes the backup policy, so that a later deployment can inherit it.
    */
   #directoriesAfterRemoval(name: string, action: string) {
-    const { store, appVolumes } = this.#options;
+    const { store, appVolumes, nowMs } = this.#options;
+    const before = new AppDirectories(this.#options).of(name);
     const directories = {
-      ...new AppDirectories(this.#options).of(name),
+      ...before,
+      servedUntilMs: before.isFromDocker && !store.isWithheld(name) ? nowMs() : before.servedUntilMs,
       claims: claimsToStore(name, this.#options),
     };
     const { isRemoving, revision } = store.record(name)!;
@@ -92,17 +103,5 @@ export class Remover {
     const policy = baseOf(currentOf(name, { ...this.#options, action }))!.backup;
     const volumeIds = appVolumes.used(name).map(({ id }) => id);
     return { ...directories, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };
-  }
-
-  /**
-   * Forgets on which node an application that is being removed normally runs (its home node). The assignment
-   * is kept for the next `up` if volumes remain, or if the project was migrated from Docker.
-   */
-  async #leaveHome(name: string, { keepsVolumes }: { keepsVolumes: boolean }): Promise<void> {
-    const { homes } = this.#options.volumeRecords;
-    const home = homes.assigned(name);
-    if (home === undefined) return;
-    const isKept = keepsVolumes || home.isMovedIn;
-    await homes.assign(name, isKept ? { ...home, replicas: {} } : undefined);
   }
 }

@@ -11,6 +11,7 @@ import type {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { MountSources } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
 import type { Scope } from "../../../rpc/scope.ts";
@@ -37,7 +38,11 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;
-  core: Pick<ClusterCore, "isStopped" | "isMember" | "nodes" | "replicas" | "hasMajority" | "unreachable">;
+  core: Pick<
+    ClusterCore,
+    "isStopped" | "isMember" | "nodes" | "replicas" | "hasMajority" | "headcount" | "unreachable"
+  >;
+  recordSync: Pick<RecordSync, "fetch">;
   appVolumes: Pick<AppVolumes, "of" | "used">;
   folders: Pick<DirectoryRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;

@@ -90,6 +90,8 @@ export interface StartedMigration {
    * Whether a service uses the host network, so that clients can reach it before the migration is complete.
    */
   isExposed: boolean;
+  /** `AppFolders.served_until_ms` before the migration. Absent in data that version 0.5.0 has stored. */
+  servedUntilMs?: number;
   /**
    * Set once the rollback of a failed migration has found the application in the cluster, and is about to
    * remove it.

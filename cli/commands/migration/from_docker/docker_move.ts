@@ -93,7 +93,7 @@ export async function stopDocker(
  * to be deployed. If a rollback finds no such entry, the application cannot exist yet, so the rollback just
  * restarts Docker's containers without asking the agent.
  */
-export async function noteTakeOver({ move, journal }: MigrationContext): Promise<void> {
+export async function noteTakeOver({ move, known, journal }: MigrationContext): Promise<void> {
   const { application, copies } = move;
   const { names, slots } = mountedVolumes(application);
   const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
@@ -104,6 +104,7 @@ export async function noteTakeOver({ move, journal }: MigrationContext): Promise
     application: application.name,
     volumes: { names: added, slots },
     isExposed: exposedServices(move).length > 0,
+    servedUntilMs: known.folders?.servedUntilMs,
   });
 }
 

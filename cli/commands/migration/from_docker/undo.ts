@@ -29,9 +29,13 @@ export async function returnToDocker(
   // until the last one has rolled out. So if the last one cannot have served clients, none of them can have,
   // and the rollback is safe.
   for (const takeOver of changes.takeOvers.toReversed()) {
-    if (await discard(takeOver, { ...undoing, journal })) continue;
+    const isGone = await discard(takeOver, { ...undoing, journal });
+    if (isGone && !await hasServed(takeOver, undoing)) continue;
     await undoing.io.err(
-      `warning: "${takeOver.application}" is already serving clients and may have new data, so the migration is not rolled back\n`,
+      isGone
+        ? `warning: "${takeOver.application}" has served clients and was then taken down, so Docker stays stopped; ` +
+          'start it with "hypercore up", or migrate it back with "hypercore down --to-docker"\n'
+        : `warning: "${takeOver.application}" is already serving clients and may have new data, so the migration is not rolled back\n`,
     );
     await addDockerBlocks(changes.covers, undoing.io);
     return false;
@@ -81,6 +85,19 @@ async function discard(
     if (code !== Code.NotFound) api.failure(action)(error);
   }
   return true;
+}
+
+/**
+ * Reports whether a migrated application that no longer exists had served clients. Its absence alone does not
+ * show that the migration was undone, because somebody may have taken it down after the migration succeeded.
+ */
+async function hasServed(
+  { application, servedUntilMs }: StartedMigration,
+  { api }: Undoing,
+): Promise<boolean> {
+  const { folders } = await api.client(AppService).getFolders({ application })
+    .catch(api.failure(`Cannot tell whether "${application}" has served clients`));
+  return Boolean(folders?.servedUntilMs) && folders!.servedUntilMs !== servedUntilMs;
 }
 
 async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoing): Promise<void> {
