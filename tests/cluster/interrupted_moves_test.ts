@@ -72,6 +72,7 @@ Deno.test("after an interrupted move, a workload starts where its mirrored volum
     imageRef: "db:1",
     memory: 64,
     volumeCopies: 2,
+    volumeMinCopies: 1,
     mounts: [{ type: "volume", source: volume, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }],
   });
   const files = () => `${from.dataDir}/volumes/${volume}/data`;

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { chosenCopiesOf } from "../../agent/storage/volumes/core/spare.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { until } from "../support/until.ts";
@@ -28,8 +29,9 @@ Deno.test("--copies stays with an application until --copies 1", async ({ step }
   const up = (services: typeof web[], request: { copies?: number; services?: string[] } = {}) =>
     rollOut(apps.deploy({ application: { name: application, services }, ...request }));
   const copiesOf = (volume: string) =>
-    node.running.volumeRecords.registers(`blog_${volume}`).find(({ holder }) => holder)!.mirroring?.wanted ??
-      1;
+    chosenCopiesOf(
+      node.running.volumeRecords.registers(`blog_${volume}`).find(({ holder }) => holder)!.mirroring,
+    );
   const shown = async () => (await apps.list({ application })).applications[0].copies;
   const remedy = async () => (await clientOf(node, LossService).check({ application })).findings[0].remedy;
 

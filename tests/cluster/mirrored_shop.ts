@@ -24,8 +24,8 @@ export class MirroredShop implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack();
   #optionsOf: (name: string) => TestNodeOptions = () => ({});
   nodes: TestNode[] = [];
-  /** The `min_copies` that a deploy asks for; zero for none. */
-  minCopies = 0;
+  /** The `min_copies` that a deploy asks for. With zero, the volume gets the defaults, and the voter a spare. */
+  minCopies = 1;
   /** Further services of a deploy that mount the database's volume. */
   sharers: { name: string; readOnly: boolean }[] = [];
 
@@ -99,12 +99,13 @@ export class MirroredShop implements AsyncDisposable {
     return messages.flatMap(({ event }) => event.case === "plan" ? event.value.warnings : []);
   }
 
-  /** Waits until all nodes know that the database runs with two copies in sync and three voters. */
+  /** Waits until all nodes know that the database runs with all copies in sync and three voters. */
   async untilProtected(): Promise<void> {
     await until("the database can fail over", () =>
       this.nodes.every((node) => {
         const { cluster, volumeRecords } = node.running;
-        return this.inSync(node).length === 2 && volumeRecords.registers(VOLUME)[0].voters.length === 3 &&
+        return this.inSync(node).length === (this.minCopies === 0 ? 3 : 2) &&
+          volumeRecords.registers(VOLUME)[0].voters.length === 3 &&
           cluster.core.list().some(({ workload }) => workload.mirrored && workload.status === "running");
       }));
     await untilRecordsAgree(this.nodes);

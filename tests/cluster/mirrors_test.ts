@@ -200,7 +200,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     await mirrors.set({ name: "single", copies: 2 });
     await workloads.stop({ id });
     await workloads.spawn(request);
-    assert.equal(voter.running.volumeRecords.registers("single")[0].mirroring?.wanted, 2);
+    assert.equal(voter.running.volumeRecords.registers("single")[0].mirroring?.defaultsFor, 2);
   });
 
   await step("a volume grows by itself until it is given a size", async () => {

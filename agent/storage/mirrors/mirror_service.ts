@@ -30,11 +30,11 @@ export function localMirrors(settings: SettingsManager, held: HeldVolumes): Meth
     compare: async ({ name }, { signal }) => ({
       differingBlocks: await held.require(name).repairs.compare(signal),
     }),
-    getDefault: () => ({ copies: settings.byDefault }),
-    async setDefault({ copies }) {
-      checkCopies(copies);
-      await settings.setDefault(copies || 1);
-      return { copies: settings.byDefault };
+    getDefault: () => settings.defaultChoice,
+    async setDefault({ copies, minCopies }) {
+      checkCopies(copies || 1, minCopies);
+      await settings.setDefault({ copies: copies || 1, minCopies });
+      return settings.defaultChoice;
     },
   };
 }

@@ -20,13 +20,25 @@ import {
   wantsImage,
 } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
-import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
-import { type MirrorContext, refusal } from "./context.ts";
-import { amend, lowerMinCopies, setCopies, setMinCopies } from "./core/steps.ts";
 import {
-  changedMinimums,
-  changedSettings,
+  awaitsDefaultMinimum,
+  chosenCopiesOf,
+  copiesFor,
+  hasDefaultMinimum,
+  hasSpare,
+  lacksSpare,
+} from "../volumes/core/spare.ts";
+import type { MirrorRequest, PlannedCopies } from "../volumes/mirrored_volumes.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { placementProblem } from "./copy_room.ts";
+import { amend, lowerMinCopies, raiseDefaultMinimum, setCopies, setMinCopies } from "./core/steps.ts";
+import {
+  copiesAfterSet,
+  type CopiesChoice,
   givenSize,
+  type GroupChanges,
+  groupChanges,
+  type GroupVolume,
   mayHaveLostSettings,
   type Minimum,
   type MirrorSettings,
@@ -36,10 +48,8 @@ import {
 } from "./core/mirror_settings.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
-/** Key of the record whose single byte is the default number of copies for new volumes. */
+/** Key of the record with the settings for new volumes: a byte for `copies`, and one for `min_copies` if that is set. */
 export const DEFAULT_KEY = "volume-default/copies";
-/** Smallest cluster that still has a majority after the loss of one node. */
-const MIN_NODES = 3;
 /**
  * The largest volume that a deployment converts to a disk image between stopping a replica and starting its
  * successor. Larger volumes are converted in advance.
@@ -75,24 +85,28 @@ export class SettingsManager {
     this.#records = records;
   }
 
-  /** The default number of copies for new volumes whose workloads request no number. */
-  get byDefault(): number {
-    return Math.min(this.#records.get(DEFAULT_KEY)?.value?.[0] || 1, MAX_COPIES);
+  /** The settings for new volumes whose workloads request no number of copies. */
+  get defaultChoice(): CopiesChoice {
+    const [copies, minCopies = 0] = this.#records.get(DEFAULT_KEY)?.value ?? [];
+    return { copies: Math.min(copies || 1, MAX_COPIES), minCopies };
   }
 
-  /**
-   * Sets the cluster's default number of copies for new volumes. Throws `precondition` if the cluster has too
-   * few nodes for that number.
-   */
-  async setDefault(copies: number): Promise<void> {
+  /** The number of copies in {@linkcode defaultChoice}. */
+  get byDefault(): number {
+    return this.defaultChoice.copies;
+  }
+
+  /** Sets the cluster's settings for new volumes. Throws `precondition` if the cluster has too few nodes for them. */
+  async setDefault({ copies, minCopies }: CopiesChoice): Promise<void> {
+    const settings = copiesFor({ copies, minCopies });
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
-    const reason = copies === 1
-      ? undefined
-      : await this.#placementProblem({ count: copies - Number(isOwnUsable) });
+    const needed = { count: settings.wanted - Number(isOwnUsable), includesSpare: hasSpare(settings) };
+    const reason = copies === 1 ? undefined : await placementProblem(this.#context, needed);
     if (reason !== undefined) {
       throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
     }
-    await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies));
+    const hasMinimum = copies > 1 && minCopies > 0;
+    await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies, ...hasMinimum ? [minCopies] : []));
   }
 
   /**
@@ -116,10 +130,13 @@ export class SettingsManager {
     const { changes, minimums } = await this.#changesFor(request);
     const wereServing = names.flatMap((name) => manager.usersOf(name))
       .every(({ phase, health }) => phase !== "backing-off" && health?.status !== "unhealthy");
+    let awaiting: string[] = [];
     await this.#apply(changes, async () => {
+      awaiting = names.filter((name) => awaitsDefaultMinimum(groups.own(name)?.mirroring));
       for (const name of names) await this.#held.find(name)?.conversions.convert();
     });
     for (const [name, minimum] of minimums) await this.#setMinimum(name, { ...minimum, signal });
+    for (const name of awaiting) await this.#awaitDefaultMinimum(name, signal);
     if (wereServing) await manager.awaitUsers(names, signal);
   }
 
@@ -127,11 +144,13 @@ export class SettingsManager {
    * Throws `precondition` unless enough other nodes have space to mirror new volumes with `neededBytes` of
    * data. Implements `MirroredVolumes.checkRoom`.
    */
-  async checkRoom({ copies, neededBytes }: { copies: number; neededBytes: number }): Promise<void> {
-    const count = Math.min(copies, MAX_COPIES) - 1;
-    const reason = await this.#placementProblem({ count, neededBytes });
+  async checkRoom({ neededBytes, ...planned }: PlannedCopies & { neededBytes: number }): Promise<void> {
+    const settings = this.#settingsForNew(planned);
+    const needed = { count: Math.min(settings.wanted, MAX_COPIES) - 1, includesSpare: hasSpare(settings) };
+    const reason = await placementProblem(this.#context, { ...needed, neededBytes });
     if (reason === undefined) return;
-    const wouldFitIfEmpty = await this.#placementProblem({ count, neededBytes: 0 }) === undefined;
+    const wouldFitIfEmpty = await placementProblem(this.#context, needed) === undefined;
+    const copies = chosenCopiesOf(settings);
     throw new RuntimeError("precondition", `Cannot keep ${copies} copies of the volumes: ${reason}`, {
       tag: wouldFitIfEmpty ? "volume-disk-full" : undefined,
     });
@@ -142,41 +161,21 @@ export class SettingsManager {
    * volume that other workloads are using is converted later, when all of them can be stopped.
    */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
-    const { manager, groups, store, log } = this.#context;
+    const { groups } = this.#context;
     const { filling } = request;
     const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
     const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
       for (const name of volumeNames(request.mounts)) {
+        const isChanged = changes.has(name);
+        const isRecovered = recovered.includes(name);
         await this.#starts.run(name, async () => {
-          const volume = this.#held.find(name);
-          await volume?.conversions.remountUnused().catch((error) =>
-            log.warn("cannot change the journaling mode of a volume, will retry", {
-              volume: name,
-              reason: reasonOf(error),
-            })
-          );
-          if (volume === undefined || !await volume.conversions.isDue()) return;
-          const isNew = await this.#isNew(name);
-          // Whether the volume was just filled with initial data, and is still a plain directory. Such a
-          // volume must be converted to a disk image now, even if this workload changes no mirror settings:
-          // another workload that shares the volume may already have changed them.
-          const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
-            (await store.get(name))?.workload === "";
-          // Delay creating mirrors while the volume is being filled with initial data. Mirrors should go to
-          // nodes that can run the volume's workloads, and those workloads do not exist yet. Do not delay if
-          // `min_copies` is above 1, because writes then need a mirror.
-          const defersMirrors = filling !== undefined && request.minCopies < 2;
-          if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
-          if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
-            await volume.conversions.convertUnused(filling?.dataBytes).catch((error) => {
-              if (!recovered.includes(name) && (isNew || changes.has(name))) throw error;
-              log.warn("cannot mirror a volume, will retry", { volume: name, reason: reasonOf(error) });
-            });
-          }
-          // Wait for the mirrors, because even the first write to a new volume must survive the loss of this
-          // node.
-          if (isNew && !defersMirrors && volume.mount.isOpen) await volume.repairs.complete({ signal });
+          const { mirroring, restoredAtMs } = groups.own(name) ?? {};
+          // A default never keeps restored data from being used.
+          const awaitsDefault = awaitsDefaultMinimum(mirroring) && (isChanged || restoredAtMs === 0);
+          const needsMirrors = awaitsDefault || (minimums.get(name)?.minCopies ?? 0) > 1;
+          await this.#prepare(name, { filling, isChanged, isRecovered, needsMirrors, signal });
+          if (awaitsDefault) await this.#awaitDefaultMinimum(name, signal);
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
@@ -188,17 +187,72 @@ export class SettingsManager {
     });
   }
 
+  /** Converts a volume of a starting workload if that is due and possible, and waits for a new volume's mirrors. */
+  async #prepare(
+    name: string,
+    { filling, isChanged, isRecovered, needsMirrors, signal }: Pick<MirrorRequest, "filling"> & {
+      isChanged: boolean;
+      isRecovered: boolean;
+      /** Whether the volume's writes will need a mirror. */
+      needsMirrors: boolean;
+      signal?: AbortSignal;
+    },
+  ): Promise<void> {
+    const { manager, store, log } = this.#context;
+    const volume = this.#held.find(name);
+    await volume?.conversions.remountUnused().catch((error) =>
+      log.warn("cannot change the journaling mode of a volume, will retry", {
+        volume: name,
+        reason: reasonOf(error),
+      })
+    );
+    if (volume === undefined || !await volume.conversions.isDue()) return;
+    const isNew = await this.#isNew(name);
+    // Whether the volume was just filled with initial data, and is still a plain directory. Such a volume must
+    // be converted to a disk image now, even if this workload changes no mirror settings: another workload that
+    // shares the volume may already have changed them.
+    const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
+      (await store.get(name))?.workload === "";
+    // Delay creating mirrors while the volume is being filled with initial data. Mirrors should go to nodes
+    // that can run the volume's workloads, and those workloads do not exist yet. Do not delay if writes need a
+    // mirror, because the workloads would then have to wait until all data is copied again.
+    const defersMirrors = filling !== undefined && !needsMirrors;
+    if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
+    if (isNew || ((isChanged || isFilled) && manager.usersOf(name).length === 1)) {
+      await volume.conversions.convertUnused(filling?.dataBytes).catch((error) => {
+        if (!isRecovered && (isNew || isChanged)) throw error;
+        log.warn("cannot mirror a volume, will retry", { volume: name, reason: reasonOf(error) });
+      });
+    }
+    // Wait for the mirrors, because even the first write to a new volume must survive the loss of this node.
+    if (isNew && !defersMirrors && volume.mount.isOpen) await volume.repairs.complete({ signal });
+  }
+
+  /**
+   * Waits until a volume's copies and its spare are in sync, and then puts the default minimum in force. Does
+   * nothing for a volume that is not converted yet.
+   */
+  async #awaitDefaultMinimum(name: string, signal?: AbortSignal): Promise<void> {
+    const volume = this.#held.find(name);
+    if (volume === undefined || !hasImage(volume.mount.value)) return;
+    await volume.completeCopies(signal);
+    const value = await volume.mount.change(raiseDefaultMinimum(volume.mount.primary));
+    if (minCopiesOf(value) === 1 && hasDefaultMinimum(value.mirroring) && !lacksSpare(value.mirroring)) {
+      throw refusal(name, { action: "mirror", reason: "too few of its copies are in sync; try again" });
+    }
+  }
+
   /**
    * Changes the mirror settings of a volume. The number of copies, the minimum number of copies and snapshot
    * support apply to all volumes that fail over with it. The size applies only to the volume itself. A value
-   * that is zero or absent stays unchanged.
+   * that is zero or absent stays unchanged; but see {@linkcode copiesAfterSet}.
    *
    * Resolves with the names of the affected volumes once their copies are in sync. If the change is not
    * possible, throws `precondition` and changes nothing.
    */
   async set(
     name: string,
-    { copies, minCopies, sizeBytes, snapshots: asked, signal }: {
+    { copies, minCopies: givenMin, sizeBytes, snapshots: asked, signal }: {
       snapshots?: boolean;
       copies: number;
       minCopies: number;
@@ -211,7 +265,13 @@ export class SettingsManager {
     // earlier attempt has left running on this node.
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
-    const wanted = copies || (register.mirroring?.wanted ?? 1);
+    const names = groups.around([name]);
+    const users = names.flatMap((each) => manager.usersOf(each));
+    const requestedMin = Math.max(0, ...users.map(({ record }) => record.request.volumeMinCopies));
+    const turnsMirrorsOn = copies > 1 && this.#settingsOf(name).wanted === 1;
+    const minCopies = givenMin || (turnsMirrorsOn ? Math.min(requestedMin, copies) : 0);
+    const chosen = copiesAfterSet(register.mirroring, { copies, minCopies, requestedMin });
+    const { wanted } = chosen;
     const snapshots = asked ?? register.mirroring?.snapshots;
     if (sizeBytes > 0 && !wantsImage({ wanted, snapshots })) {
       throw refusal(name, {
@@ -231,8 +291,6 @@ export class SettingsManager {
     ) {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }
-    const names = groups.around([name]);
-    const users = names.flatMap((each) => manager.usersOf(each));
     if (asked === false && users.some(({ spec }) => wantsSnapshots(spec))) {
       const reason = "its workload asks for them; deploy that without the setting snapshots first";
       throw refusal(name, { action: "turn off the snapshots of", reason });
@@ -243,7 +301,7 @@ export class SettingsManager {
         const before = this.#settingsOf(each);
         return [each, {
           ...before,
-          wanted,
+          ...chosen,
           snapshots,
           // A workload's request for a single copy is not recorded while the volume is a plain directory, so
           // record it now. Otherwise, the workload's next start would look like a new request for one copy,
@@ -256,9 +314,8 @@ export class SettingsManager {
     for (const each of names) this.#checkMinimum(each, { minCopies, wanted });
     const setMinimums = async (some: readonly string[]) => {
       for (const each of minCopies > 0 ? some : []) {
-        const requestedMin = groups.own(each)?.mirroring?.requestedMin ||
-          Math.max(0, ...manager.usersOf(each).map(({ record }) => record.request.volumeMinCopies));
-        await this.#setMinimum(each, { minCopies, requestedMin, signal });
+        const recorded = groups.own(each)?.mirroring?.requestedMin || requestedMin;
+        await this.#setMinimum(each, { minCopies, requestedMin: recorded, signal });
       }
     };
     // If `min_copies` decreases, set it first, because a volume that is waiting for copies can be mounted
@@ -271,6 +328,7 @@ export class SettingsManager {
       if (wanted > 1) {
         await Promise.all(names.map((each) => this.#held.require(each).completeCopies(signal)));
       }
+      for (const each of chosen.defaultsFor ? names : []) await this.#awaitDefaultMinimum(each, signal);
     }
     await setMinimums(names);
     return names;
@@ -318,7 +376,7 @@ export class SettingsManager {
   async #setMinimum(name: string, { signal, ...minimum }: Minimum & { signal?: AbortSignal }): Promise<void> {
     const volume = this.#held.find(name);
     const { minCopies } = minimum;
-    if (volume === undefined && minCopies === 1) return;
+    if (volume === undefined && minCopies <= 1) return;
     const failure = (reason: string) => refusal(name, { action: "set min_copies of", reason });
     if (
       volume === undefined || (minCopies > minCopiesOf(volume.mount.value) && !hasImage(volume.mount.value))
@@ -329,7 +387,7 @@ export class SettingsManager {
     if (minCopies > Math.max(minCopiesOf(mount.value), mirrorsInSync(mount.value).length + 1)) {
       await repairs.complete({ signal });
     }
-    if (minCopiesOf(await mount.change(setMinCopies(mount.primary, minimum))) !== minCopies) {
+    if (minCopiesOf(await mount.change(setMinCopies(mount.primary, minimum))) !== (minCopies || 1)) {
       throw failure("too few of its copies are in sync; try again");
     }
   }
@@ -352,9 +410,10 @@ export class SettingsManager {
       }
       await convert();
     } catch (error) {
-      for (const { name, wanted, snapshots, requested, sizeBytes, limitBytes = 0 } of before) {
+      for (const { name, wanted, defaultsFor, snapshots, requested, sizeBytes, limitBytes = 0 } of before) {
         if (hasImage(groups.own(name)) === wantsImage(changes.get(name))) continue;
-        await store(name, (known) => amend(known, { wanted, snapshots, requested, sizeBytes, limitBytes }))
+        const former = { wanted, defaultsFor, snapshots, requested, sizeBytes, limitBytes };
+        await store(name, (known) => amend(known, former))
           .catch((
             cause,
           ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
@@ -366,6 +425,18 @@ export class SettingsManager {
   #settingsOf(name: string): MirrorSettings & Partial<Minimum> {
     const mirroring = this.#context.groups.own(name)?.mirroring ?? PLAIN;
     return { ...mirroring, sizeBytes: givenSize(mirroring) };
+  }
+
+  /** Returns the mirrored volumes among `names`, as members of the group that a new volume will join. */
+  #joined(names: readonly string[] = []): GroupVolume[] {
+    return names.filter((name) => this.#settingsOf(name).wanted > 1)
+      .map((name) => ({ name, settings: this.#settingsOf(name), isNew: false, sizeBytes: 0 }));
+  }
+
+  /** Returns the settings that a volume would get if it were created now. */
+  #settingsForNew({ copies, minCopies = 0, joins }: PlannedCopies): MirrorSettings {
+    const group = [{ name: "", isNew: true, sizeBytes: 0 }, ...this.#joined(joins)];
+    return groupChanges(group, { copies, minCopies, byDefault: this.defaultChoice }).changes.get("") ?? PLAIN;
   }
 
   async #areSmall(names: readonly string[], signal: AbortSignal): Promise<boolean> {
@@ -392,8 +463,8 @@ export class SettingsManager {
   async #changesFor(
     { mounts, copies, minCopies, filling }: MirrorRequest,
     deadline?: AbortSignal,
-  ): Promise<{ changes: Map<string, MirrorSettings>; minimums: Map<string, Minimum> }> {
-    const { groups, store, signal } = this.#context;
+  ): Promise<GroupChanges> {
+    const { groups, manager, store, signal } = this.#context;
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
     );
@@ -407,8 +478,21 @@ export class SettingsManager {
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );
-    const asked = { requested: copies, byDefault: filling ? 1 : this.byDefault };
-    let changes = changedSettings(group, { ...asked, wantsSnapshots: wantsSnapshots({ mounts }) });
+    const joined = this.#joined(filling?.joins?.filter((name) => !sizes.has(name)));
+    const asked = {
+      copies,
+      minCopies,
+      byDefault: filling ? { copies: 1, minCopies: 0 } : this.defaultChoice,
+      isMinimumRequested: [...group, ...joined].flatMap(({ name }) => manager.usersOf(name))
+        .some(({ record }) => record.request.volumeMinCopies > 0),
+    };
+    const changesWith = (wantsSnapshots: boolean) => {
+      const all = groupChanges([...group, ...joined], { ...asked, wantsSnapshots });
+      // The volumes that a seeded volume will join change only when their workloads start.
+      for (const { name } of joined) for (const each of [all.changes, all.minimums]) each.delete(name);
+      return all;
+    };
+    let { changes, minimums } = changesWith(wantsSnapshots({ mounts }));
     const flattened = [...changes.keys()].filter((name) =>
       hasImage(groups.own(name)) && wantsImage(this.#settingsOf(name)) && !wantsImage(changes.get(name))
     );
@@ -416,9 +500,8 @@ export class SettingsManager {
     // images if a volume is large, because the workload would have to wait while all its files are copied.
     for (const path of flattened.map((name) => store.dataPath(name))) {
       if (await exists(path) && isSmall(await imageUsage(path) ?? await treeUsage([path], signal))) continue;
-      changes = changedSettings(group, { ...asked, wantsSnapshots: true });
+      ({ changes, minimums } = changesWith(true));
     }
-    const minimums = changedMinimums(group, minCopies);
     for (const [name, { minCopies }] of minimums) {
       this.#checkMinimum(name, { minCopies, wanted: (changes.get(name) ?? this.#settingsOf(name)).wanted });
     }
@@ -440,8 +523,10 @@ export class SettingsManager {
       const sized = { ...settings, sizeBytes: await this.#checkedSize(name, { ...settings, isStart }) };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
       if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
+      // A recovered volume gets its spare later, if a node has room for it.
+      if (isRecovered) sized.wanted = chosenCopiesOf(sized);
       const reason = isRecovered ? undefined : await this.#blocker(name, { ...sized, neededBytes, group });
-      const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
+      const action = settings.wanted === 1 ? "convert" : `keep ${chosenCopiesOf(settings)} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
     }
@@ -497,7 +582,7 @@ export class SettingsManager {
    */
   async #blocker(
     name: string,
-    { wanted, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
+    { wanted, defaultsFor, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
       neededBytes: number;
       group: { ownBytes: number; mirrorBytes: number };
     },
@@ -515,23 +600,13 @@ export class SettingsManager {
     if (wanted <= this.#settingsOf(name).wanted) return undefined;
     group.mirrorBytes += neededBytes;
     const count = wanted - Math.max(1, having.length);
-    return await this.#placementProblem({ count, having, neededBytes: group.mirrorBytes });
-  }
-
-  /**
-   * Checks whether there are enough nodes for `count` more copies of a volume. Returns the reason if there
-   * are not, otherwise undefined. `having` lists the nodes that already have a copy.
-   */
-  async #placementProblem(
-    { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
-  ): Promise<string | undefined> {
-    const { nodes, nodeId } = this.#context;
-    const candidates = nodes.candidates(nodeId);
-    if (candidates.length < MIN_NODES) {
-      return `that requires ${MIN_NODES} reachable nodes, and the cluster has ${candidates.length}; add nodes; one can be a small tie-breaker that stores no data`;
-    }
-    const others = candidates.filter(({ id }) => id !== nodeId && !having.includes(id));
-    return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);
+    const includesSpare = hasSpare({ wanted, defaultsFor });
+    return await placementProblem(this.#context, {
+      count,
+      includesSpare,
+      having,
+      neededBytes: group.mirrorBytes,
+    });
   }
 }
 

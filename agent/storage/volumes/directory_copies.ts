@@ -115,7 +115,7 @@ export class DirectoryCopies {
 
   /** Creates an empty volume with the copies and snapshot settings that its workloads will request. */
   async #create(
-    { volume: name, sizeBytes, copies, minCopies, snapshots }: PrecopyRequest,
+    { volume: name, sizeBytes, copies, minCopies, snapshots, joins }: PrecopyRequest,
     signal: AbortSignal,
   ): Promise<void> {
     const { volumes } = this.#options;
@@ -131,7 +131,7 @@ export class DirectoryCopies {
       { type: "volume", name, target: "/", isReadOnly: false, hasSnapshots: snapshots } as const,
     ];
     await volumes.copies.mirrors?.configure(
-      { mounts, copies, minCopies, filling: { dataBytes, signal } },
+      { mounts, copies, minCopies, filling: { dataBytes, joins, signal } },
       signal,
     );
     if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(volumes.store.dataPath(name));

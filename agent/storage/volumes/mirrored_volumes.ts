@@ -14,14 +14,22 @@ export interface MirrorRequest {
   copies: number;
   /**
    * The number of copies that must have a write before it is acknowledged. If zero, the volume keeps its
-   * current setting.
+   * current setting, and a new volume gets the defaults of core/spare.ts.
    */
   minCopies: number;
   /**
    * Set if the volumes are new, and are being seeded with `dataBytes` of data before any workload uses them.
    * `signal` aborts when the seeding ends.
    */
-  filling?: { dataBytes: number; signal: AbortSignal };
+  filling?: Pick<PlannedCopies, "joins"> & { dataBytes: number; signal: AbortSignal };
+}
+
+/** The mirror settings that the workloads of a volume will request, before either of them exists. */
+export interface PlannedCopies {
+  copies: number;
+  minCopies?: number;
+  /** Names of the other volumes of these workloads, whose settings the new volume takes. */
+  joins?: readonly string[];
 }
 
 /** Converts a `ConvertVolumesRequest` message to a mirror request. Throws if the message is malformed. */
@@ -103,7 +111,7 @@ export interface MirroredVolumes {
    * Throws `precondition` unless other nodes have space for the mirrors of new volumes with `neededBytes` of
    * data.
    */
-  checkRoom(request: { copies: number; neededBytes: number }): Promise<void>;
+  checkRoom(request: PlannedCopies & { neededBytes: number }): Promise<void>;
   /** Returns the default number of copies for new volumes whose workloads request no number. */
   byDefault(): number;
   /**
@@ -114,7 +122,7 @@ export interface MirroredVolumes {
   /**
    * Turns on mirroring for the volumes of a workload that is yet to be deployed, while their current
    * workloads still run. Those workloads are restarted once, when a volume is converted to a disk image.
-   * Resolves when the requested `min_copies` is in force.
+   * Resolves when the requested or default `min_copies` is in force.
    *
    * Skips small volumes. {@linkcode configure} converts a small volume when the new workload starts, which
    * needs no additional restart.

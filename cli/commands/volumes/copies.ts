@@ -1,7 +1,8 @@
+import { copiesFor, DEFAULT_MIN_COPIES, hasSpare } from "../../../agent/storage/volumes/core/spare.ts";
 import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -9,7 +10,7 @@ import { printDone } from "../../output/done.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { findVolume } from "./paths.ts";
 
-type Options = ClientOptions & { copies?: number; json?: true };
+type Options = ClientOptions & { copies?: number; minCopies?: number; json?: true };
 
 /**
  * Runs `hypercore volume set NAME`. Waits until the copies are in sync. Prints the names of all changed
@@ -17,7 +18,7 @@ type Options = ClientOptions & { copies?: number; json?: true };
  */
 export async function volumeSet(
   given: string,
-  options: Options & { minCopies?: number; size?: bigint; snapshots?: boolean },
+  options: Options & { size?: bigint; snapshots?: boolean },
   io: Io,
 ): Promise<number> {
   const name = await findVolume(given, { options, io });
@@ -61,13 +62,24 @@ export async function volumeCompare(given: string, options: Options, io: Io): Pr
 
 /** Runs `hypercore volume default`. Prints the number of copies of new volumes, after setting it if one is given. */
 export async function volumeDefault(options: Options, io: Io): Promise<number> {
+  if (options.copies === undefined && options.minCopies !== undefined) {
+    throw new UsageError("--min-copies needs --copies, for example --copies 2 --min-copies 1");
+  }
   const api = connectApi(options, io);
   const client = api.client(MirrorService);
-  const { copies } = options.copies === undefined
+  const { copies, minCopies } = options.copies === undefined
     ? await client.getDefault({}).catch(api.failure("Cannot read the default number of copies"))
-    : await client.setDefault({ copies: options.copies }).catch(
+    : await client.setDefault({ copies: options.copies, minCopies: options.minCopies }).catch(
       api.failure("Cannot set the default number of copies"),
     );
-  await io.out(options.json ? `${JSON.stringify({ copies })}\n` : `copies of new volumes: ${copies}\n`);
+  if (copies > 1 && options.minCopies !== undefined && minCopies === 0) {
+    throw new CommandError(
+      `New volumes get ${copies} copies, but this node's release cannot store --min-copies; upgrade it`,
+    );
+  }
+  const spare = hasSpare(copiesFor({ copies, minCopies })) ? " and a spare" : "";
+  const minimum = copies > 1 ? `, writes need ${minCopies || DEFAULT_MIN_COPIES}` : "";
+  const json = JSON.stringify({ copies, minCopies: minCopies || undefined });
+  await io.out(`${options.json ? json : `copies of new volumes: ${copies}${spare}${minimum}`}\n`);
   return exitCode.ok;
 }

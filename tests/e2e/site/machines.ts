@@ -164,7 +164,7 @@ async function shell(
   return { code, out: stdout, err: stderr };
 }
 
-/** Waits until all nodes are members, and see two copies in sync of each of `count` volumes. */
+/** Waits until all nodes are members, and see all copies in sync of each of `count` volumes. */
 export async function untilProtected(agents: readonly LiveAgent[], count = 2): Promise<void> {
   await isWhole(agents);
   let seen: unknown;
@@ -172,8 +172,8 @@ export async function untilProtected(agents: readonly LiveAgent[], count = 2): P
     await until(() => `${agent.name} sees all copies in sync: ${JSON.stringify(seen)}`, async () => {
       const volumes = seen = await volumesOn(agent);
       return volumes.length === count &&
-        volumes.every(({ problem, copies = [] }) =>
-          !problem && copies.filter(({ state }) => state === "in sync").length === 2
+        volumes.every(({ problem, wantedCopies, copies = [] }) =>
+          !problem && copies.filter(({ state }) => state === "in sync").length === wantedCopies
         );
     });
   }

@@ -17,7 +17,7 @@ services:
     volumes: ["pg:${DATA}"]
 volumes:
   pg:
-    x-hypercore: { copies: 2, size: 512m }
+    x-hypercore: { copies: 2, min_copies: 1, size: 512m }
 `;
 /** Number of attempts of an action that needs the mirror to stay in sync. */
 const ATTEMPTS = 4;

@@ -79,7 +79,8 @@ function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume 
   const good = places.filter(({ tone }) => tone === "good");
   const wanted = volume?.wantedCopies || places.length;
   if (good.length >= Math.max(2, wanted)) {
-    return { tone: "good", verdict: `${good.length} copies in sync`, places, notes: [] };
+    const count = volume?.hasSpare ? `${good.length - 1} copies and a spare` : `${good.length} copies`;
+    return { tone: "good", verdict: `${count} in sync`, places, notes: [] };
   }
   const verdict = wanted === 1 ? "No copy" : `${good.length} of ${wanted} copies in sync`;
   const notes = good.length === 1 ? [`New writes are only on ${good[0].node}.`] : [];
@@ -107,7 +108,7 @@ function single(
   notes.push(
     (volume?.wantedCopies ?? 0) > 1
       ? "It is not mirrored yet."
-      : `"hypercore up --copies 2" mirrors it to a second node.`,
+      : `"hypercore up --copies 2" mirrors it to other nodes.`,
   );
   return {
     tone: isDown ? "bad" : "warn",

@@ -32,13 +32,8 @@ import {
   setCopies,
   setMinCopies,
 } from "./steps.ts";
-import {
-  changedMinimums,
-  changedSettings,
-  type GroupVolume,
-  recoveredSize,
-  sizeProblem,
-} from "./mirror_settings.ts";
+import { chosenCopiesOf } from "../../volumes/core/spare.ts";
+import { groupChanges, type GroupVolume, recoveredSize, sizeProblem } from "./mirror_settings.ts";
 
 const A = { holder: "a", copyId: "a" };
 
@@ -159,8 +154,13 @@ Deno.test("a group has one number of copies, which only a new request changes", 
   const wanted = (group: Partial<GroupVolume>[], requested = 0, byDefault = 1) => {
     const volumes = group.map((each, at) => ({ name: String(at), isNew: false, sizeBytes: 0, ...each }));
     return Array.from(
-      changedSettings(volumes, { requested, byDefault }).values(),
-      (settings) => settings.wanted,
+      groupChanges(volumes, {
+        copies: requested,
+        minCopies: 0,
+        byDefault: { copies: byDefault, minCopies: 0 },
+      })
+        .changes.values(),
+      chosenCopiesOf,
     );
   };
   const set = { settings: { wanted: 3, requested: 2, sizeBytes: 0 } };
@@ -214,8 +214,12 @@ Deno.test("min_copies spreads in a group, but not to another application's volum
   const group = [{ name: "set", settings }, { name: "new" }, { name: "foreign", settings, isForeign: true }]
     .map((each) => ({ isNew: false, sizeBytes: 0, ...each }));
   const changes = (requested: number) =>
-    Array.from(changedMinimums(group, requested), ([name, { minCopies }]) => `${name} ${minCopies}`).join();
-  assert.deepEqual([0, 3, 1].map(changes), ["new 2", "new 3", "set 1,new 1"]);
+    Array.from(
+      groupChanges(group, { copies: 0, minCopies: requested, byDefault: { copies: 1, minCopies: 0 } })
+        .minimums,
+      ([name, { minCopies }]) => `${name} ${minCopies}`,
+    ).join();
+  assert.deepEqual([0, 3, 1].map(changes), ["new 2", "new 2", "set 1,new 1"]);
 });
 
 Deno.test("one copy left is an alarm, two of three are not", () => {

@@ -6,6 +6,13 @@
 import { formatSize } from "../../../../runtime/disk_level.ts";
 import { capacityOf, growsByItself, wantsImage } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
+import {
+  chosenCopiesOf,
+  copiesFor,
+  DEFAULT_MIN_COPIES,
+  explicitMinimumOf,
+  hasDefaultMinimum,
+} from "../../volumes/core/spare.ts";
 
 /**
  * Size in bytes that is assumed for a volume without a configured size, while the free space of its nodes is
@@ -19,10 +26,20 @@ const MIB = 2 ** 20;
 /**
  * The configured number of copies and size of a volume. With a size of zero, the volume grows automatically.
  */
-export type MirrorSettings = Pick<
-  Mirroring,
-  "wanted" | "defaultsFor" | "snapshots" | "requested" | "sizeBytes"
->;
+export interface MirrorSettings
+  extends Pick<Mirroring, "wanted" | "defaultsFor" | "snapshots" | "requested" | "sizeBytes"> {
+  /**
+   * Whether the owner has just chosen `min_copies: 1`. That choice is stored together with the number of
+   * copies, because the volume would otherwise be due a spare until its minimum is stored.
+   */
+  allowsOneCopy?: boolean;
+}
+
+/** A choice of `copies` and `min_copies`. Zero means that no number was given. */
+export interface CopiesChoice {
+  copies: number;
+  minCopies: number;
+}
 
 /**
  * The minimum number of copies of a volume (`min_copies`): the value in force, and the value that a workload
@@ -46,13 +63,28 @@ export interface GroupVolume {
   sizeBytes: number;
 }
 
+/** What must change when a workload starts with a group of volumes, by volume name. */
+export interface GroupChanges {
+  changes: Map<string, MirrorSettings>;
+  /** The explicit minimums. A minimum of zero returns a volume to the default. */
+  minimums: Map<string, Minimum>;
+}
+
+/** What a starting workload asks of its group of volumes. */
+export interface GroupRequest extends CopiesChoice {
+  /** The cluster's setting for a new group whose workload requests no number of copies. */
+  byDefault: CopiesChoice;
+  wantsSnapshots?: boolean;
+  /** Whether any workload that uses the group requests a minimum. */
+  isMinimumRequested?: boolean;
+}
+
 /**
- * Returns the mirror settings that must change when a workload starts with a group of volumes, by volume
- * name.
+ * Returns the settings that must change when a workload starts with a group of volumes.
  *
- * The volumes fail over together, so all get the same number of copies. That number is `requested` if it
+ * The volumes fail over together, so all get the same number of copies. That number is the requested one if it
  * differs from the previous request. Otherwise it is the group's current number, or the cluster's default for
- * a new group.
+ * a new group. Without an explicit minimum, the volumes also get a spare; see volumes/core/spare.ts.
  *
  * A request is ignored if it would reduce the copies of another application's volume, because a token that is
  * restricted to some applications must not affect others.
@@ -60,55 +92,120 @@ export interface GroupVolume {
  * The volumes also move and are backed up together, so all get snapshots if one has them or `wantsSnapshots`
  * is set.
  */
-export function changedSettings(
-  group: readonly GroupVolume[],
-  { requested: asked, byDefault, wantsSnapshots }: {
-    requested: number;
-    byDefault: number;
-    wantsSnapshots?: boolean;
-  },
-): Map<string, MirrorSettings> {
-  const harmsOthers = group.some(({ isForeign, settings }) => isForeign && (settings?.wanted ?? 1) > asked);
-  const requested = harmsOthers ? 0 : asked;
+export function groupChanges(group: readonly GroupVolume[], request: GroupRequest): GroupChanges {
+  const { byDefault } = request;
+  const harmsOthers = group.some(({ isForeign, settings }) =>
+    isForeign && chosenCopiesOf(settings) > request.copies
+  );
+  const requested = harmsOthers ? 0 : request.copies;
   const known = group.flatMap(({ settings }) => settings ?? []);
   const isNewRequest = requested > 0 && !known.some((each) => each.requested === requested);
-  const otherwise = known.length === 0 && group.every(({ isNew }) => isNew) ? byDefault : 1;
-  const wanted = isNewRequest ? requested : Math.max(otherwise, ...known.map((each) => each.wanted));
-  const snapshots = wantsSnapshots || known.some((each) => each.snapshots);
-  const changed = new Map<string, MirrorSettings>();
+  const takesDefault = requested === 0 && known.length === 0 && group.every(({ isNew }) => isNew);
+  const otherwise = takesDefault ? byDefault.copies : 1;
+  const copies = isNewRequest ? requested : Math.max(otherwise, ...known.map(chosenCopiesOf));
+  const own = group.filter(({ isForeign }) => !isForeign);
+  const minimums = changedMinimums(own, {
+    ...request,
+    isMirrored: copies > 1,
+    otherwise: takesDefault ? byDefault.minCopies : 0,
+  });
+  const snapshots = request.wantsSnapshots || known.some((each) => each.snapshots);
+  const lead = own.find(({ settings }) => hasDefaultMinimum(settings))?.settings;
+  const changes = new Map<string, MirrorSettings>();
   for (const { name, settings, sizeBytes } of group) {
-    if (settings === undefined && !wantsImage({ wanted, snapshots })) continue;
-    const next = {
-      wanted,
+    if (settings === undefined && !wantsImage({ wanted: copies, snapshots })) continue;
+    const minCopies = minimums.get(name)?.minCopies || explicitMinimumOf(settings);
+    const next: MirrorSettings = {
+      ...copiesLike(hasDefaultMinimum(settings) ? settings : lead, { copies, minCopies }),
       ...snapshots && { snapshots },
       requested: requested || (settings?.requested ?? 0),
       sizeBytes: Math.max(wholeSize(sizeBytes), settings?.sizeBytes ?? 0),
+      ...minimums.get(name)?.minCopies === 1 && { allowsOneCopy: true },
     };
-    const isSame = wanted === settings?.wanted && next.requested === settings.requested &&
-      next.sizeBytes === settings.sizeBytes && snapshots === Boolean(settings.snapshots);
-    if (!isSame) changed.set(name, next);
+    const isSame = next.wanted === settings?.wanted && next.defaultsFor === settings.defaultsFor &&
+      next.requested === settings.requested && next.sizeBytes === settings.sizeBytes &&
+      snapshots === Boolean(settings.snapshots);
+    if (!isSame) changes.set(name, next);
+  }
+  return { changes, minimums };
+}
+
+/**
+ * Returns the copies for a choice. If `model` has the defaults for the same choice, the result has a spare only
+ * if `model` has one. So a group for whose spare no node has room can still start, and can get more volumes.
+ */
+function copiesLike(
+  model: GroupVolume["settings"],
+  choice: CopiesChoice,
+): Pick<Mirroring, "wanted" | "defaultsFor"> {
+  if (model === undefined || choice.minCopies > 0 || chosenCopiesOf(model) !== choice.copies) {
+    return copiesFor(choice);
+  }
+  return { wanted: model.wanted, defaultsFor: model.defaultsFor };
+}
+
+/**
+ * Returns the `min_copies` settings that must change when a workload starts, by volume name. `own` omits the
+ * volumes of other applications, because a higher minimum could stop those applications.
+ *
+ * All volumes get the requested minimum if that differs from what was last requested. A volume without a
+ * minimum takes the group's, or else `otherwise`. Once no workload requests `min_copies: 1` any more, the
+ * volumes return to the default.
+ */
+function changedMinimums(
+  own: readonly GroupVolume[],
+  { copies, minCopies: requested, isMinimumRequested, isMirrored, otherwise }: GroupRequest & {
+    isMirrored: boolean;
+    otherwise: number;
+  },
+): Map<string, Minimum> {
+  // A volume whose mirrors are being turned on does not get back the minimum that it once had.
+  const current = own.map(({ name, settings }) => ({
+    name,
+    settings: isMirrored && settings?.wanted === 1 ? undefined : settings,
+  }));
+  const isWithdrawn = ({ settings }: typeof current[number]) =>
+    copies > 1 && requested === 0 && !isMinimumRequested && settings?.requestedMin === 1 &&
+    explicitMinimumOf(settings) === 1;
+  const shared = Math.max(
+    otherwise,
+    ...current.filter((each) => !isWithdrawn(each)).map(({ settings }) => explicitMinimumOf(settings)),
+  );
+  const isRepeated = current.some(({ settings }) =>
+    settings?.wanted !== 1 && settings?.requestedMin === requested
+  );
+  const changed = new Map<string, Minimum>();
+  for (const { name, settings } of current) {
+    // If the group has had this request before, `volume set` may have overridden it since.
+    const followsGroup = isRepeated && settings === undefined;
+    if (isWithdrawn({ name, settings })) changed.set(name, { minCopies: 0, requestedMin: 0 });
+    else if (requested > 0 && requested !== settings?.requestedMin && !followsGroup) {
+      changed.set(name, { minCopies: requested, requestedMin: requested });
+    } else if (isMirrored && shared > 0 && !settings?.minCopies && !settings?.defaultsFor) {
+      changed.set(name, { minCopies: shared, requestedMin: requested });
+    }
   }
   return changed;
 }
 
 /**
- * Returns the `min_copies` settings that must change when a workload starts, by volume name. A volume gets
- * `requested` if that differs from what was last requested for it. A volume that never had a minimum gets
- * that of the other volumes in `group`. Volumes of other applications are neither counted nor changed,
- * because a higher minimum could stop those applications.
+ * Returns the copies that `volume set` gives a volume. A number of copies alone brings the defaults, unless a
+ * workload requests a minimum (`requestedMin`), or the owner has set one that is at least as safe.
  */
-export function changedMinimums(group: readonly GroupVolume[], requested: number): Map<string, Minimum> {
-  const own = group.filter(({ isForeign }) => !isForeign);
-  const shared = Math.max(
-    ...own.map(({ settings }) => Math.min(settings?.wanted ?? 1, settings?.minCopies ?? 0)),
-  );
-  const changed = new Map<string, Minimum>();
-  for (const { name, settings } of own) {
-    if (requested > 0 && requested !== settings?.requestedMin) {
-      changed.set(name, { minCopies: requested, requestedMin: requested });
-    } else if (shared > 1 && !settings?.minCopies) changed.set(name, { minCopies: shared, requestedMin: 0 });
+export function copiesAfterSet(
+  before: GroupVolume["settings"],
+  { copies, minCopies, requestedMin }: CopiesChoice & { requestedMin: number },
+): Pick<MirrorSettings, "wanted" | "defaultsFor" | "allowsOneCopy"> {
+  if (copies === 0 && minCopies === 0) {
+    return { wanted: before?.wanted ?? 1, defaultsFor: before?.defaultsFor };
   }
-  return changed;
+  const explicit = explicitMinimumOf(before);
+  const kept = requestedMin > 0 || explicit >= DEFAULT_MIN_COPIES ? explicit : 0;
+  return {
+    defaultsFor: undefined,
+    ...copiesFor({ copies: copies || chosenCopiesOf(before), minCopies: minCopies || kept }),
+    allowsOneCopy: minCopies === 1,
+  };
 }
 
 /**

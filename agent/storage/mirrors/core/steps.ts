@@ -52,11 +52,11 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 
 /**
  * Returns the update of a volume's replicated state that sets its number of copies and its size. Lowering the
- * number of copies below `minCopies` also lowers `minCopies`, which stays low if the number is raised again.
+ * number of copies below `minCopies` also lowers `minCopies`. Turning mirrors on clears an earlier minimum.
  */
 export function setCopies(
   primary: Primary,
-  { wanted, defaultsFor, snapshots, requested, sizeBytes: given }: MirrorSettings,
+  { wanted, defaultsFor, snapshots, requested, sizeBytes: given, allowsOneCopy }: MirrorSettings,
 ): Update {
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
@@ -66,8 +66,9 @@ export function setCopies(
     const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
-    const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
     const turnsMirrorsOn = wanted > 1 && (current.mirroring ?? PLAIN).wanted === 1;
+    const kept = current.mirroring?.minCopies && !turnsMirrorsOn ? minCopiesOf(current) : 0;
+    const minCopies = allowsOneCopy ? 1 : kept;
     return amend(primary, {
       wanted,
       defaultsFor,

@@ -7,6 +7,7 @@
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
 import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
+import { chosenCopiesOf, copiesFor, DEFAULT_MIN_COPIES } from "./spare.ts";
 
 /** File name of the disk image inside a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
@@ -216,12 +217,17 @@ export function overriddenCopies(
   volumes: readonly Register[],
   { volumeCopies: copies = 0, volumeMinCopies = 0 }: { volumeCopies?: number; volumeMinCopies?: number },
 ): string | undefined {
+  // A volume that has what the defaults would give it counts too, because version 0.5.0 drops `defaultsFor`.
+  const fulfills = (mirroring: Mirroring) =>
+    chosenCopiesOf(mirroring) === copies ||
+    (mirroring.wanted === copiesFor({ copies, minCopies: volumeMinCopies }).wanted &&
+      mirroring.minCopies === DEFAULT_MIN_COPIES);
   const overridden = volumes.find(({ holder, mirroring }) =>
-    holder !== "" && copies > 0 && mirroring?.requested === copies && mirroring.wanted !== copies
+    holder !== "" && copies > 0 && mirroring?.requested === copies && !fulfills(mirroring)
   );
   if (overridden === undefined) return overriddenMinimum(volumes, volumeMinCopies);
   const { name } = overridden;
-  const { wanted } = overridden.mirroring!;
+  const wanted = chosenCopiesOf(overridden.mirroring);
   const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
   return `volume ${name} ${state}, because an earlier "volume set --copies ${wanted}" overrides copies=${copies}; ` +
     `to change that, run "hypercore volume set ${name} --copies ${copies}"`;

@@ -31,6 +31,21 @@ export function hasDefaultMinimum(settings: Settings): boolean {
   return settings !== undefined && settings.wanted > 1 && (!!settings.defaultsFor || !settings.minCopies);
 }
 
+/** Returns the `min_copies` that the owner of a mirrored volume has set, or 0 if there is none. */
+export function explicitMinimumOf(settings: Settings): number {
+  if (settings === undefined || settings.wanted === 1 || hasDefaultMinimum(settings)) return 0;
+  return Math.min(settings.wanted, settings.minCopies!);
+}
+
+/**
+ * Returns whether a volume is getting its first mirrors, and its default minimum is not in force yet. No new
+ * workload may start on it until then.
+ */
+export function awaitsDefaultMinimum(mirroring: Mirroring | undefined): boolean {
+  if (!mirroring?.awaitsFirstMirror || !hasDefaultMinimum(mirroring) || lacksSpare(mirroring)) return false;
+  return mirroring.defaultsFor !== undefined && (mirroring.minCopies ?? 0) < DEFAULT_MIN_COPIES;
+}
+
 /** Returns whether a volume should have one copy more than its owner has chosen. */
 export function hasSpare(settings: Settings): boolean {
   return settings !== undefined && settings.wanted > chosenCopiesOf(settings);

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSJ5Cg5QcmVjb3B5UmVxdWVzdBIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgEIAEoCRISCgpzaXplX2J5dGVzGAUgASgEEg4KBmNvcGllcxgGIAEoDRISCgptaW5fY29waWVzGAcgASgNEhEKCXNuYXBzaG90cxgIIAEoCCI1ChJDYXRjaFVwQ29weVJlcXVlc3QSDgoGdm9sdW1lGAIgASgJEg8KB2lzX2xhc3QYAyABKAgiFAoSRm9sZGVyQ29weVJlc3BvbnNlMq8BChFOb2RlRm9sZGVyU2VydmljZRJLCgdQcmVjb3B5EhwuaHlwZXJjb3JlLnYxLlByZWNvcHlSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZvbGRlckNvcHlSZXNwb25zZTABEk0KB0NhdGNoVXASIC5oeXBlcmNvcmUudjEuQ2F0Y2hVcENvcHlSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZvbGRlckNvcHlSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSKIAQoOUHJlY29weVJlcXVlc3QSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYBCABKAkSEgoKc2l6ZV9ieXRlcxgFIAEoBBIOCgZjb3BpZXMYBiABKA0SEgoKbWluX2NvcGllcxgHIAEoDRIRCglzbmFwc2hvdHMYCCABKAgSDQoFam9pbnMYCSADKAkiNQoSQ2F0Y2hVcENvcHlSZXF1ZXN0Eg4KBnZvbHVtZRgCIAEoCRIPCgdpc19sYXN0GAMgASgIIhQKEkZvbGRlckNvcHlSZXNwb25zZTKvAQoRTm9kZUZvbGRlclNlcnZpY2USSwoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2UwARJNCgdDYXRjaFVwEiAuaHlwZXJjb3JlLnYxLkNhdGNoVXBDb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.PrecopyRequest
@@ -51,6 +51,13 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
    * @generated from field: bool snapshots = 8;
    */
   snapshots: boolean;
+
+  /**
+   * Names of the other volumes of these workloads. The new volume takes their mirror settings.
+   *
+   * @generated from field: repeated string joins = 9;
+   */
+  joins: string[];
 };
 
 /**

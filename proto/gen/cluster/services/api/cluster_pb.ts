@@ -515,7 +515,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
 
   /**
    * Minimum number of copies that must store a write to a named volume before the write is acknowledged. If
-   * zero, existing volumes keep their minimum, and new volumes get the minimum 1.
+   * zero, existing volumes keep their minimum, and new mirrored volumes get the minimum 2 and three copies:
+   * with volume_copies 2, the third is a spare.
    *
    * @generated from field: uint32 volume_min_copies = 261;
    */
