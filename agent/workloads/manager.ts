@@ -30,6 +30,7 @@ import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { findListeners } from "./listeners.ts";
 import { changeSources } from "./source_changes.ts";
 import type { StartFailures } from "./start_failures.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
@@ -115,6 +116,11 @@ export class WorkloadManager implements AsyncDisposable {
    */
   preview(request: PreviewRequest, pendingGrants?: readonly string[]): Promise<PreviewResponse> {
     return preview(this.#context, request, pendingGrants);
+  }
+
+  /** Returns those of the given workloads that listen on a socket; see {@linkcode findListeners}. */
+  findListeners(ids: readonly string[]): Promise<string[]> {
+    return findListeners(this.#context, ids);
   }
 
   /**

@@ -9,7 +9,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { parsePorts, parsePublished } from "../spec/ports.ts";
 import type { WorkloadContext } from "./context.ts";
-import { servicesOnSameData } from "./shared_data.ts";
+import { findDatabases, servicesOnSameData } from "./shared_data.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
 
 /**
@@ -18,7 +18,7 @@ import { checkAdmission, reservePorts } from "./spawner.ts";
  */
 export async function preview(
   context: WorkloadContext,
-  { requests, replacedIds, endingIds, skipsPorts, comparesMounts }: PreviewRequest,
+  { requests, replacedIds, endingIds, skipsPorts, comparesMounts, findsDatabases }: PreviewRequest,
   pendingGrants?: readonly string[],
 ): Promise<PreviewResponse> {
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
@@ -44,10 +44,13 @@ export async function preview(
   const sharers = comparesMounts ? await servicesOnSameData(context, requests) : [];
   const verdicts = [];
   for (const [at, request] of requests.entries()) {
+    const refusal = await checks[at].then(admit).then(() => "", reasonOf);
     verdicts.push({
-      refusal: await checks[at].then(admit).then(() => "", reasonOf),
+      refusal,
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
       servicesOnSameData: sharers.at(at),
+      // Look only into the mounts of an admitted request, so that a client learns nothing about other paths.
+      databases: findsDatabases && refusal === "" ? await findDatabases(context, request) : [],
     });
   }
   const { milliCpus, memoryBytes, workloads, addresses } = context.ledger.room(

@@ -1,12 +1,14 @@
 import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { SHARED_MOUNTS } from "../../runtime/vm/specs.ts";
+import { databaseIn } from "../../runtime/volumes/databases.ts";
 import {
   type FileLocation,
   haveCommonFiles,
   locationsAt,
   locationsMountedBy,
 } from "../../runtime/volumes/file_locations.ts";
+import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
 import { type HostMount, readMountTable } from "../../runtime/volumes/mount_table.ts";
 import { isVolumeName } from "../../runtime/volumes/names.ts";
 import { realPaths } from "../../runtime/volumes/node_paths.ts";
@@ -46,6 +48,24 @@ export async function servicesOnSameData(
     );
     return [...new Set(found.map(({ service }) => service))];
   }));
+}
+
+/** Returns the writable mounts of a request that contain a database on this node, each with the database's name. */
+export async function findDatabases(
+  { options: { volumes } }: WorkloadContext,
+  { mounts }: VmSpawnRequest,
+): Promise<{ name: string; target: string }[]> {
+  const found = [];
+  for (const { type, source, subpath, target, readOnly } of mounts) {
+    const isVolume = type === "volume" && isVolumeName(source);
+    if (readOnly || !(isVolume || type === "bind")) continue;
+    // A host directory, such as a whole project, may contain the database of another service.
+    const includesSubdirectories = isVolume && !isOfManagedDirectory(source);
+    const path = posix.join(isVolume ? volumes.dataPath(source) : source, subpath);
+    const database = await databaseIn(path, { includesSubdirectories });
+    if (database !== undefined) found.push({ name: database.name, target });
+  }
+  return found;
 }
 
 /**

@@ -69,6 +69,7 @@ import {
   updateLabels,
 } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
+import { isListening } from "./listeners.ts";
 import { changeSources, replacedMounts } from "./mount_sources.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
@@ -300,6 +301,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean> {
     return inDifferentNetworkNamespaces([a.pid, b.pid]);
+  }
+
+  isListening(container: ContainerInfo, { signal }: { signal: AbortSignal }): Promise<boolean> {
+    return isListening(container, { engine: this, namespace: this.#context.client.namespace, signal });
   }
 
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {

@@ -52,7 +52,7 @@ async function hasBusyThread(pid: number): Promise<boolean> {
  * Returns the pids in a cgroup and its descendants. Returns undefined if the cgroup does not exist, which is
  * the case with some runtimes.
  */
-async function pidsIn(cgroup: string): Promise<number[] | undefined> {
+export async function pidsIn(cgroup: string): Promise<number[] | undefined> {
   for (const hierarchy of await cgroupHierarchies()) {
     const groups = await cgroupTree(`${hierarchy}/${cgroup}`);
     if (groups.length === 0) continue;

@@ -29,7 +29,15 @@ const WORDS_OF_0_4_0 = {
   "offer-outdated": /Cannot take the workload: another one has just started here/,
 };
 
-export type ErrorTag = keyof typeof WORDS_OF_0_4_0;
+/** The tags of errors that version 0.4.0 does not have. */
+const LATER_TAGS = [
+  /** Several replicas of a service would write to the same data, and the client has not consented. */
+  "shared-writes",
+] as const;
+
+export type ErrorTag = keyof typeof WORDS_OF_0_4_0 | typeof LATER_TAGS[number];
+
+const TAGS: readonly unknown[] = [...Object.keys(WORDS_OF_0_4_0), ...LATER_TAGS];
 
 /** An error that may carry a tag, which identifies the exact cause. */
 export interface Tagged {
@@ -43,13 +51,13 @@ export interface Tagged {
 export function tagOf(error: unknown): ErrorTag | undefined {
   for (let cause = error; cause instanceof Error; cause = cause.cause) {
     const tag = cause instanceof ConnectError ? cause.metadata.get(ERROR_TAG_HEADER) : (cause as Tagged).tag;
-    if (typeof tag === "string" && Object.hasOwn(WORDS_OF_0_4_0, tag)) return tag as ErrorTag;
+    if (TAGS.includes(tag)) return tag as ErrorTag;
   }
   return undefined;
 }
 
 /** Reports whether an error has this tag, or is the untagged error that 0.4.0 sends for the same cause. */
-export function hasTag(error: unknown, tag: ErrorTag): boolean {
+export function hasTag(error: unknown, tag: keyof typeof WORDS_OF_0_4_0): boolean {
   const found = tagOf(error);
   if (found !== undefined) return found === tag;
   return error instanceof Error && WORDS_OF_0_4_0[tag].test(error.message);

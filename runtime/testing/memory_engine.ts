@@ -85,6 +85,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   };
   /** The images that `create` accepts. If absent, all images are accepted. */
   images?: Set<string>;
+  /** The images whose programs listen on no socket. All other programs are servers. */
+  readonly workerImages = new Set<string>();
   /** Digests by image reference; may change between calls, as after a push of the same tag. */
   readonly digests = new Map<string, string>();
   /** Health checks of images, by image reference. */
@@ -312,6 +314,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
   haveDifferentNetworks(): Promise<boolean> {
     return Promise.resolve(false);
+  }
+
+  isListening({ image }: ContainerInfo): Promise<boolean> {
+    return Promise.resolve(!this.workerImages.has(image));
   }
 
   async setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {

@@ -170,9 +170,8 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     await started("4", "5");
   });
 
-  await t.step("a second replica gets the same folder, with a warning", async () => {
-    const { warnings } = await succeeds(apps.scale({ application: "shop", replicas: { db: 2 } }));
-    assert.match(warnings.join(), /the 2 replicas of db run on one node and write to the same folder/);
+  await t.step("a second replica gets the same folder, with consent", async () => {
+    await succeeds(apps.scale({ application: "shop", replicas: { db: 2 }, allowsSharedWrites: true }));
     assert.deepEqual(starts.splice(0), [`db:5 on ${home} beside db:5 on ${home}`]);
     await succeeds(apps.deploy(shop(db("6"))));
     await started("6");

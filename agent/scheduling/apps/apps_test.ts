@@ -182,7 +182,14 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     workloadSecrets: { check: () => Promise.resolve() },
     leftVolumes: { find: () => [] },
     preflight: {
-      check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] }),
+      check: () =>
+        Promise.resolve({
+          plannedNodes: {},
+          forcedOrders: {},
+          sharedData: [],
+          singleWorkers: [],
+          warnings: [],
+        }),
       checkRebuilds: () => Promise.resolve([]),
     },
     nodeId: "n1",

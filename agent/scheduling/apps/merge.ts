@@ -39,9 +39,9 @@ export function mergeServices(
     !chosen.includes(name) && (known.has(name) || !(merge.removesOrphans || isDisabled))
   );
   const own = declared.filter(({ name }) => chosen.includes(name)).map((service) => {
-    const { name, replicas, isDisabled } = service;
+    const { name, replicas, declaredReplicas, isDisabled } = service;
     const existing = deployed.find((each) => merge.keepsExisting && each.name === name && !each.isDisabled);
-    return existing === undefined ? service : { ...existing, replicas, isDisabled };
+    return existing === undefined ? service : { ...existing, replicas, declaredReplicas, isDisabled };
   });
   const all = [...own, ...others];
   const names = new Set(all.map(({ name }) => name));

@@ -7,7 +7,11 @@ import {
   SharedDataSchema,
   type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import {
+  type DatabaseMount,
+  PreviewRequestSchema,
+  type PreviewResponse,
+} from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -43,6 +47,7 @@ import {
   type RollingCapacityPlan,
   type Successor,
 } from "./core/rolling_capacity.ts";
+import { rejectSharedDatabase, sharedWrites } from "./core/shared_writes.ts";
 import { desiredReplicas, type Situation } from "./core/situation.ts";
 import {
   ailingPrimary,
@@ -54,6 +59,7 @@ import {
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./home_node/left_volumes.ts";
+import { findSingleWorkers } from "./single_workers.ts";
 
 export interface PreflightOptions {
   nodeId: string;
@@ -61,7 +67,7 @@ export interface PreflightOptions {
   core: Pick<ClusterCore, "nodes" | "replicas">;
   view: Pick<Situation, "absentPrimary" | "isLive">;
   placer: Pick<Placer, "eligibility">;
-  manager: Pick<WorkloadManager, "preview">;
+  manager: Pick<WorkloadManager, "preview" | "findListeners">;
   network: Pick<PeerNetwork, "peer">;
 }
 
@@ -113,6 +119,12 @@ interface RolloutChanges {
   removed: ListedInstance[];
 }
 
+/** What a revision stores for its rollout, besides the nodes of the replicas. See `AppRevision`. */
+interface RolloutOrder {
+  sharedData: SharedData[];
+  singleWorkers: string[];
+}
+
 /** Finds out whether the new replicas of a revision can start, before anything changes. See docs/explanations/applications.md. */
 export class Preflight {
   readonly #options: PreflightOptions;
@@ -124,12 +136,12 @@ export class Preflight {
   /**
    * Checks a revision before its rollout. Returns where the new replicas fit, which old services' data they
    * use, and warnings about nodes that do not respond or cannot open a port. Throws `RuntimeError` if no node
-   * accepts a replica, or if the replicas do not all fit.
+   * accepts a replica, if the replicas do not all fit, or if several would write to a database's directory.
    */
   async check(
     application: string,
     subject: Subject,
-  ): Promise<RollingCapacityPlan & { sharedData: SharedData[]; warnings: string[] }> {
+  ): Promise<RollingCapacityPlan & RolloutOrder & { warnings: string[] }> {
     const idle = subject.value.services.find(({ service, nodes }) =>
       service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
       joinedService(service!.template!) === undefined
@@ -142,13 +154,16 @@ export class Preflight {
       );
     }
     const failoverWarnings = await this.#checkFailover(application, subject);
-    const turnover = await this.#turnover(application, subject);
+    const { value: revision, action, signal } = subject;
+    const singleWorkers = await findSingleWorkers(application, { ...this.#options, revision, signal });
+    const turnover = await this.#turnover(application, { ...subject, singleWorkers });
     if (turnover.starts.length === 0) {
       return {
         plannedNodes: {},
         volumeNodes: {},
         forcedOrders: {},
         sharedData: [],
+        singleWorkers,
         warnings: failoverWarnings,
       };
     }
@@ -169,13 +184,17 @@ export class Preflight {
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
-          const { capacity, usedMemoryMib, sharedData = [], warnings } = await this.#survey(nodeId, {
-            ...turnover,
-            vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
-            pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
-            pendingGrants: subject.isDryRun ? subject.pendingGrants : [],
-            signal: subject.signal,
-          });
+          const { capacity, usedMemoryMib, sharedData = [], databases = [], warnings } = await this.#survey(
+            nodeId,
+            {
+              ...turnover,
+              vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
+              pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
+              pendingGrants: subject.isDryRun ? subject.pendingGrants : [],
+              signal,
+            },
+          );
+          for (const { service, found } of databases) rejectSharedDatabase(service, { found, action });
           if (capacity !== undefined) freeCapacities.set(nodeId, capacity);
           // Take the measured memory use of the replicas into account, unless all old replicas stop before
           // the new ones start. Such an update adds no load, and may be the fix for a node that is out of
@@ -209,6 +228,7 @@ export class Preflight {
           plannedNodes,
           volumeNodes: near ?? plan.volumeNodes,
           sharedData: [...shared.values()],
+          singleWorkers,
           warnings: [...failoverWarnings, ...combined(warned)],
         };
       }
@@ -286,7 +306,7 @@ export class Preflight {
 
   async #turnover(
     application: string,
-    { key, value, action, left, signal }: Subject,
+    { key, value, action, left, signal, singleWorkers }: Subject & Pick<RolloutOrder, "singleWorkers">,
   ): Promise<RolloutChanges> {
     const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
@@ -305,6 +325,7 @@ export class Preflight {
     const yielding: ListedInstance[] = [];
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service!;
+      rejectSharedDatabase(service, { action });
       const request = replicaRequest(replica, { application, revision: key, services: value.services });
       const lanes = laneCount(service.name, [served, value]);
       const pace = paceOf(service, { lanes });
@@ -313,6 +334,7 @@ export class Preflight {
           application,
           others: replaced,
           templates,
+          singleWorkers,
           isRolled: pace !== undefined,
         })
       ) {
@@ -410,6 +432,7 @@ export class Preflight {
       capacity?: FreeCapacity;
       usedMemoryMib?: Record<string, number>;
       sharedData?: SharedData[];
+      databases?: { service: Service; found: DatabaseMount[] }[];
       warnings: string[];
     }
   > {
@@ -447,7 +470,12 @@ export class Preflight {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      return { capacity: freeCapacityOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
+      const databases = services.map(([{ service }], at) => ({
+        service,
+        found: answer.verdicts[at].databases,
+      }));
+      const { usedMemoryMib } = answer;
+      return { capacity: freeCapacityOf(answer), usedMemoryMib, sharedData, databases, warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
@@ -467,7 +495,7 @@ export class Preflight {
 
   #ask(
     nodeId: string,
-    { requests, replaced, ending, yielding, pendingGrants, signal }:
+    { requests, starts, replaced, ending, yielding, pendingGrants, signal }:
       & RolloutChanges
       & Pick<Subject, "pendingGrants" | "signal">
       & {
@@ -487,6 +515,7 @@ export class Preflight {
       replacedIds: idsOf(replaced),
       endingIds: idsOf(ending),
       comparesMounts: true,
+      findsDatabases: starts.some(({ service }) => sharedWrites(service).length > 0),
     });
     if (nodeId === this.#options.nodeId) return manager.preview(question, pendingGrants);
     return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });

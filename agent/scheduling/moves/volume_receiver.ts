@@ -24,6 +24,8 @@ import { mountedImages } from "../../spec/mounted_images.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { expectsTraffic, isSingle, serviceExpectsTraffic } from "../../spec/traffic.ts";
+import { findListeners } from "../placement/listeners.ts";
 import { movesStopFirst } from "./core/move_order.ts";
 
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
@@ -35,7 +37,7 @@ const MAX_LIVE_PASSES = 3;
 const SHORT_PASS_MS = 2_000;
 
 export interface VolumeReceiverOptions {
-  network: Pick<PeerNetwork, "client" | "streams">;
+  network: Pick<PeerNetwork, "client" | "peer" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   manager: Pick<WorkloadManager, "dryRun" | "requiredSignatures">;
   images: Pick<Images, "ensure">;
@@ -69,7 +71,9 @@ export class VolumeReceiver implements IncomingVolumes {
       signal,
       timeoutMs: 0,
     });
-    if (volumes.length === 0 && !this.#stopsFirst(request)) return undefined;
+    const stopsFirst = volumes.length > 0 || this.#stopsFirst(request) ||
+      await this.#hasWorker(request, options);
+    if (!stopsFirst) return undefined;
     if (volumes.some(({ name }) => this.#receiving.has(name))) {
       throw refusal(id, "its volumes are being copied to this node already");
     }
@@ -130,6 +134,24 @@ export class VolumeReceiver implements IncomingVolumes {
     return apps.releases(replica.application).some(({ service }) =>
       names.includes(service!.name) && movesStopFirst(service!, Object.hasOwn(staying, service!.name))
     );
+  }
+
+  /** Returns whether a moving workload, or one that moves with it, is a single worker; see agent/spec/traffic.ts. */
+  async #hasWorker(
+    request: VmSpawnRequest,
+    { id, companions, from, signal }: ReceiveOptions,
+  ): Promise<boolean> {
+    const { apps, network } = this.#options;
+    const releases = request.replica === undefined ? [] : apps.releases(request.replica.application);
+    const candidates = [id, ...idsOf(companions)].filter((each) => {
+      const service = releases.find(({ replicaIds }) => replicaIds.includes(each))?.service;
+      return service === undefined
+        ? each === id && !expectsTraffic(request)
+        : isSingle(service) && !serviceExpectsTraffic(service);
+    });
+    if (candidates.length === 0) return false;
+    const listening = await findListeners(candidates, { nodeId: from, network, signal });
+    return listening.length < candidates.length;
   }
 
   async #receive(

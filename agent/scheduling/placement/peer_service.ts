@@ -109,6 +109,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       return {};
     },
     findSources: async ({ paths, application }) => ({ paths: await manager.findSources(paths, application) }),
+    findListeners: async ({ ids }) => ({ ids: await manager.findListeners(ids) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
       await (cordoned ? local.cordon() : local.uncordon());

@@ -8,6 +8,7 @@ import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
+import { askingForSharedWrites } from "./shared_writes.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
 
 type Options = ClientOptions & { verbose?: true; json?: true };
@@ -37,7 +38,11 @@ export async function rollback(
 }
 
 /** Runs `hypercore scale [APP/]SERVICE=N…`. */
-export async function scale(words: readonly string[], options: Options, io: Io): Promise<number> {
+export async function scale(
+  words: readonly string[],
+  options: Options & { yes?: true },
+  io: Io,
+): Promise<number> {
   const services = await Promise.all(words.map((word) => scaleOf(word, { options, io })));
   const { application } = services[0];
   const other = services.find((each) => each.application !== application);
@@ -48,12 +53,14 @@ export async function scale(words: readonly string[], options: Options, io: Io):
   }
   const api = connectApi(options, io);
   const replicas = Object.fromEntries(services.map(({ service, replicas }) => [service, replicas]));
-  return await follow({
-    api,
-    application,
-    action: `Cannot scale "${application}"`,
-    call: (callOptions) => api.client(AppService).scale({ application, replicas }, callOptions),
-  }, { options, io });
+  const run = (consent: { allowsSharedWrites: boolean }) =>
+    follow({
+      api,
+      application,
+      action: `Cannot scale "${application}"`,
+      call: (callOptions) => api.client(AppService).scale({ application, replicas, ...consent }, callOptions),
+    }, { options, io });
+  return await askingForSharedWrites(run, { isConsented: options.yes === true, io });
 }
 
 async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {

@@ -136,6 +136,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     });
   clientCommand(program, "scale").description("change the number of replicas of services")
     .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
+    .addOption(
+      onlyFlag(new Option("-y, --yes", "let several replicas write to the same data, without asking")),
+    )
     .addOption(impliedOption("--no-deps"))
     .addOption(verboseOption())
     .addOption(jsonOption())

@@ -8,6 +8,7 @@ import type { Io } from "../../io.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
 import { loadChecksIfDockerIsInstalled, loadMigration, loadRecovery } from "./docker.ts";
 import { CommandJournal } from "./journal/mod.ts";
+import { askingForSharedWrites } from "./shared_writes.ts";
 import { deploy, dryRun, follow } from "./steps/deploy.ts";
 import { Execution } from "./steps/execution.ts";
 import { deploymentOf, type LoadedProject, loadProject } from "./steps/load.ts";
@@ -66,6 +67,14 @@ export async function runUp(given: readonly string[], options: DeployOptions, io
     const { printRequest } = await import("./print_request.ts");
     return await printRequest(project, { ...options, services, recreated }, io);
   }
+  const isConsented = Boolean(options.scale?.length && (options.yes || options.dryRun));
+  return await askingForSharedWrites(
+    (consent) => upOrMigrate(given, { ...options, ...consent }, io),
+    { isConsented, io },
+  );
+}
+
+async function upOrMigrate(given: readonly string[], options: DeployOptions, io: Io): Promise<number> {
   if (!options.fromDocker) {
     if (options.with?.length) throw new UsageError("--with: it needs --from-docker");
     return await up(given, options, io);

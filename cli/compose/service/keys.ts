@@ -305,8 +305,10 @@ export const DEPLOY_KEYS: KeyReaders = {
     service.updateParallelism = 1;
     for (const [key, entry] of entriesOf(value)) {
       if (isNull(entry) || key.startsWith("x-")) continue;
-      if (key === "order") service.stopFirst = textOf(entry) === "stop-first";
-      else if (key === "parallelism") {
+      if (key === "order") {
+        service.stopFirst = textOf(entry) === "stop-first";
+        service.startFirst = textOf(entry) === "start-first";
+      } else if (key === "parallelism") {
         service.updateParallelism = parsedBy(entry, (text) => parseInteger(text, 0, 1_000_000));
       } else if (key === "delay") {
         service.updateDelayMs = parsedBy(

@@ -130,7 +130,14 @@ export class StoreMember {
       dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
       leftVolumes: { find: () => [] },
       preflight: {
-        check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] }),
+        check: () =>
+          Promise.resolve({
+            plannedNodes: {},
+            forcedOrders: {},
+            sharedData: [],
+            singleWorkers: [],
+            warnings: [],
+          }),
         checkRebuilds: () => Promise.resolve([]),
       },
       nodeId,

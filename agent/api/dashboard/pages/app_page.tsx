@@ -6,6 +6,7 @@ import type {
   ServiceChange,
   ServiceState,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
 import { AppBackups } from "./app_backups.tsx";
@@ -95,8 +96,12 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
   );
 }
 
+const SHARED_WRITES = "The replicas would write to the same data. That can corrupt the data, unless the " +
+  "program is made for several writers. If it is, tick the box, and scale again.";
+
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
   const { replicas, ready, image } = service;
+  const [needsConsent, setNeedsConsent] = useState(false);
   return (
     <li class="card">
       <div class="head">
@@ -110,16 +115,27 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         confirm="Scale"
         run={async (form, { report, signal }) => {
           const count = Number(form.get("replicas"));
-          await follow(
-            api.apps.scale({ application: name, replicas: { [service.name]: count } }, { signal }),
-            report,
-          );
+          const request = {
+            application: name,
+            replicas: { [service.name]: count },
+            allowsSharedWrites: form.has("sharedWrites"),
+          };
+          await follow(api.apps.scale(request, { signal }), report).catch((cause) => {
+            if (tagOf(cause) !== "shared-writes") throw cause;
+            setNeedsConsent(true);
+            throw new Error(SHARED_WRITES, { cause });
+          });
           return `${service.name} has ${count} replicas`;
         }}
       >
         <label>
-          Replicas <input name="replicas" type="number" min="0" max="1000" value={replicas} required />
+          Replicas <input name="replicas" type="number" min="0" max="1000" defaultValue={replicas} required />
         </label>
+        {needsConsent && (
+          <label class="check">
+            <input type="checkbox" name="sharedWrites" /> Let the replicas write to the same data
+          </label>
+        )}
       </ActionButton>
     </li>
   );

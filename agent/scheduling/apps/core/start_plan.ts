@@ -238,7 +238,10 @@ export class StartPlan {
    * cordoned, and so would not accept the new replica.
    */
   #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
-    const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
+    const closed = others.find(({ nodeId, workload }) =>
+      this.#situation.isCordoned(nodeId) &&
+      [replica.release.service!.template!, workload.sourceRequest!].some(hasData)
+    );
     if (closed === undefined) return undefined;
     const request = this.#request(replica);
     const [directory] = pinnedDirectories(request);
@@ -315,13 +318,14 @@ export class StartPlan {
   }
 
   #blockingReplicas(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
-    const { application, instances, target: { sharedData } } = this.#situation;
+    const { application, instances, target: { sharedData, singleWorkers } } = this.#situation;
     const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
     return blockingReplicas(replica, {
       application,
       others,
       templates: this.#templates,
       sharedData,
+      singleWorkers,
       isRolled,
     });
   }
@@ -502,18 +506,21 @@ export function replicaRequest(
  * - the replicas that use its data
  * - all replicas of its service, if they would listen in the same network namespace
  * - all replicas of its service, if the service has `stopFirst` and no rolling update
+ * - all replicas of its service that have not ended, if the service is a single worker
  *
  * For a global replica, only its own node is considered. `templates` has the templates of `others` by
  * workload id, because a published spawn request may omit mounts.
  */
 export function blockingReplicas(
   replica: DesiredReplica,
-  { application, others, templates, sharedData = [], isRolled }: {
+  { application, others, templates, sharedData = [], singleWorkers, isRolled }: {
     application: string;
     others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
     /** Pairs of new and earlier services that write to the same files. See `AppRevision.shared_data`. */
     sharedData?: readonly SharedData[];
+    /** See `AppRevision.single_workers`. */
+    singleWorkers: readonly string[];
     isRolled: boolean;
   },
 ): ListedInstance[] {
@@ -525,8 +532,9 @@ export function blockingReplicas(
     if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
     const { sourceRequest } = workload;
     const theirs = templates.get(workload.id) ?? sourceRequest;
-    const isReplaced =
-      ((service!.stopFirst && !isRolled) || (sharesPorts && theirs?.networkMode === networkMode)) &&
+    const stopsFirst = (service!.stopFirst && !isRolled) ||
+      (singleWorkers.includes(service!.name) && !hasEnded(workload));
+    const isReplaced = (stopsFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
       sourceRequest?.replica?.service === service!.name;
     // The old replica that this one replaces may share data with it even if their mounts differ. Both use the
     // anonymous volumes that their image declares, and a changed host path can still resolve to the same

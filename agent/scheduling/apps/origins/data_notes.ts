@@ -9,6 +9,7 @@ import { exclusiveShares, mountedShares } from "../../../spec/shares.ts";
 import type { DirectoryUse } from "../../placement/directory_choice.ts";
 import { replicaCount } from "../core/releases.ts";
 import { tiedGroups } from "../core/service_groups.ts";
+import { sharedWrites } from "../core/shared_writes.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];
@@ -41,14 +42,11 @@ export function dataNotes(
   const textsOf = (isRisk: boolean) =>
     directories.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
   return {
-    details: textsOf(false),
+    details: [...textsOf(false), ...changed.flatMap(sharingDetail)],
     notes: [...changed.length > 0 ? tiedGroups(services) : [], ...changed.flatMap(shareNotes)],
     warnings: [
       ...textsOf(true),
-      ...changed.flatMap((service) => [
-        ...sharingWarning(service),
-        ...partingWarnings(service, { services, uses: options.uses }),
-      ]),
+      ...changed.flatMap((service) => partingWarnings(service, { services, uses: options.uses })),
     ],
   };
 }
@@ -102,16 +100,11 @@ function shareNotes({ name, template }: Service): string[] {
   ];
 }
 
-function sharingWarning(service: Service): string[] {
-  const template = service.template!;
-  const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
-  const [directory] = template.onePerNode ? [] : writtenDirectories(template);
-  const data = directory !== undefined ? `folder ${directory}` : volume && `volume ${volume.source}`;
-  const count = replicaCount(service);
-  if (count < 2 || data === undefined) return [];
+function sharingDetail(service: Service): string[] {
+  const targets = sharedWrites(service).map(({ target }) => target);
+  if (targets.length === 0) return [];
   return [
-    `the ${count} replicas of ${service.name} run on one node and write to the same ${data}, ` +
-    "which corrupts the data of a database; give such a service 1 replica",
+    `the ${service.replicas} replicas of ${service.name} write to the same data in ${targets.join(", ")}`,
   ];
 }
 

@@ -24,6 +24,8 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
   recreate?: boolean;
   /** Pairs of service name and replica count, from `--scale`. */
   scale?: [string, number][];
+  /** Whether the user has consented that the replicas of `--scale` write to the same data. */
+  allowsSharedWrites?: boolean;
   wait?: true;
   /** Value of `--wait-timeout`, in seconds. */
   waitTimeout?: number;

@@ -33,6 +33,8 @@ export interface Preparation extends DeployFields {
    * The validation assumes that they exist. See `DeployRequest.pending_grants`.
    */
   pendingGrants?: string[];
+  /** See `DeployRequest.allows_shared_writes`. */
+  allowsSharedWrites?: boolean;
   notes: NotePrinter;
   io: Io;
 }
@@ -62,6 +64,7 @@ export async function validate(
           onlyConverts,
           pendingPaths: preparation.pendingPaths,
           pendingGrants: preparation.pendingGrants,
+          allowsSharedWrites: preparation.allowsSharedWrites,
           dryRun: !onlyConverts,
         },
         { ...call, headers: { [ALL_LABELS_HEADER]: "1" } },

@@ -70,6 +70,7 @@ export function attemptOf<P extends Planned>(planned: P): P & Attempt {
     pullPolicy: migration?.pullPolicy ?? options.pull,
     keepsBuilds: options.build === false && !options.fromDocker,
     takeOver: migration?.takeOver,
+    allowsSharedWrites: options.allowsSharedWrites,
     dryRun: isDryRun,
     pendingPaths: isDryRun ? pendingPaths(mounts, { isDryRun }) : [],
     pendingGrants: isDryRun ? mounts.grants.map(({ name }) => name) : [],

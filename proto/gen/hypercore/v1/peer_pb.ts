@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkioAEKDlByZXZpZXdSZXF1ZXN0EjYKCHJlcXVlc3RzGAEgAygLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSFAoMcmVwbGFjZWRfaWRzGAIgAygJEhIKCmVuZGluZ19pZHMYAyADKAkSEwoLc2tpcHNfcG9ydHMYBCABKAgSFwoPY29tcGFyZXNfbW91bnRzGAUgASgIIuwCCg9QcmV2aWV3UmVzcG9uc2USJwoIdmVyZGljdHMYASADKAsyFS5oeXBlcmNvcmUudjEuVmVyZGljdBIXCg9mcmVlX21pbGxpX2NwdXMYAiABKA0SGQoRZnJlZV9tZW1vcnlfYnl0ZXMYAyABKAQSFgoOZnJlZV93b3JrbG9hZHMYBCABKA0SGwoOZnJlZV9hZGRyZXNzZXMYBSABKA1IAIgBARIWCg5hZGRyZXNzX3JlbWVkeRgGIAEoCRJJCg91c2VkX21lbW9yeV9taWIYByADKAsyMC5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlLlVzZWRNZW1vcnlNaWJFbnRyeRIbChNoYXNfY29tcGFyZWRfbW91bnRzGAggASgIGjQKElVzZWRNZW1vcnlNaWJFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBQhEKD19mcmVlX2FkZHJlc3NlcyIxCgtTb3VyY2VQYXRocxINCgVwYXRocxgBIAMoCRITCgthcHBsaWNhdGlvbhgCIAEoCSJPCgdWZXJkaWN0Eg8KB3JlZnVzYWwYASABKAkSFAoMcG9ydF9yZWZ1c2FsGAIgASgJEh0KFXNlcnZpY2VzX29uX3NhbWVfZGF0YRgDIAMoCSJkChJJbnN0YWxsS2V5c1JlcXVlc3QSJwoEa2V5cxgBIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAIgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZCIVChNJbnN0YWxsS2V5c1Jlc3BvbnNlIiUKEUNoZWNrTm9kZXNSZXF1ZXN0EhAKCG5vZGVfaWRzGAEgAygJIjIKEkNoZWNrTm9kZXNSZXNwb25zZRIcChR1bnJlYWNoYWJsZV9ub2RlX2lkcxgBIAMoCSI5ChFGZXRjaFN0YXRlUmVxdWVzdBITCgtpbmNhcm5hdGlvbhgBIAEoBBIPCgd2ZXJzaW9uGAIgASgEIhQKEkZldGNoU3RhdGVzUmVxdWVzdCLbAQoLU3RhdGVVcGRhdGUSNgoFc3RhdGUYASABKAsyJy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2RlU3RhdGVSZXNwb25zZRIUCgxiYXNlX3ZlcnNpb24YAiABKAQSDwoHcmVtb3ZlZBgDIAMoCRIMCgRoYXNoGAQgASgGEhMKC3NhbWVfaGVhZGVyGAUgASgIEjkKEGtub3duX3RvbWJzdG9uZXMYBiADKAsyHy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ub21ic3RvbmUSDwoHcmVjb3JkcxgHIAEoBiJ3CglIZWFydGJlYXQSDwoHbm9kZV9pZBgBIAEoCRITCgtpbmNhcm5hdGlvbhgCIAEoBBIPCgd2ZXJzaW9uGAMgASgEEgwKBGhhc2gYBCABKAYSDwoHcmVjb3JkcxgFIAEoBhIUCgxoYXNfYmFkX2xpbmsYBiABKAgiyAEKDURpcmVjdE1lc3NhZ2USKgoJaGVhcnRiZWF0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkhlYXJ0YmVhdBITCgt3YW50c19yZXBseRgCIAEoCBIUCgdzdW1tYXJ5GAMgASgHSACIAQESDwoHYnVja2V0cxgEIAMoBxIlCgRsaXZlGAUgAygLMhcuaHlwZXJjb3JlLnYxLkhlYXJ0YmVhdBIcChR1bnJlYWNoYWJsZV9ub2RlX2lkcxgGIAMoCUIKCghfc3VtbWFyeSI/CgVEb3VidBIPCgdub2RlX2lkGAEgASgJEhEKCXNpbGVudF9tcxgCIAEoDRISCgp3YXRjaGVyX2lkGAMgASgJIqwDCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSGgoNbWF4X3dvcmtsb2FkcxgXIAEoDUgAiAEBEisKCmNvbXBhbmlvbnMYHiADKAsyFy5oeXBlcmNvcmUudjEuQ29tcGFuaW9uEhIKCnNldF9tZW1iZXIYHyABKAhCEAoOX21heF93b3JrbG9hZHMiQAoJQ29tcGFuaW9uEgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCRIUCgxpbWFnZV9kaWdlc3QYAyABKAkiKAoMU2libGluZ0xpbWl0EgsKA2lkcxgBIAMoCRILCgNtYXgYAiABKA0iYgoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJSgQIAxAEUgdyZWNvcmRzIiAKD1N0YW5kQnlSZXNwb25zZUoECAEQAlIHY3JlYXRlZCJ9CgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCRIZChFyZW1haW5pbmdfbm9kZV9pZBgFIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiIKFENoZWNrSW5zdGFuY2VSZXF1ZXN0EgoKAmlkGAEgASgJIikKFUNoZWNrSW5zdGFuY2VSZXNwb25zZRIQCghwcmVzZW5jZRgBIAEoCSIkChFTeW5jUm91dGVzUmVxdWVzdBIPCgdub2RlX2lkGAEgASgJIhQKElN5bmNSb3V0ZXNSZXNwb25zZSIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCLAAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkSEAoIbWlycm9yZWQYFCABKAgSDwoHYWRkcmVzcxgVIAEoCSI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlIlwKC0xvY2tSZXF1ZXN0EgsKA2tleRgBIAEoCRINCgV0b2tlbhgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJACgxMb2NrUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTLPCQoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKB1ByZXZpZXcSHC5oeXBlcmNvcmUudjEuUHJldmlld1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlEkMKC0ZpbmRTb3VyY2VzEhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzGhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USWAoNQ2hlY2tJbnN0YW5jZRIiLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVxdWVzdBojLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVzcG9uc2USTwoKU3luY1JvdXRlcxIfLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2UyXwoPSW5zdGFuY2VTZXJ2aWNlEkwKCUNoYWxsZW5nZRIeLmh5cGVyY29yZS52MS5DaGFsbGVuZ2VSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkNoYWxsZW5nZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkiuQEKDlByZXZpZXdSZXF1ZXN0EjYKCHJlcXVlc3RzGAEgAygLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSFAoMcmVwbGFjZWRfaWRzGAIgAygJEhIKCmVuZGluZ19pZHMYAyADKAkSEwoLc2tpcHNfcG9ydHMYBCABKAgSFwoPY29tcGFyZXNfbW91bnRzGAUgASgIEhcKD2ZpbmRzX2RhdGFiYXNlcxgGIAEoCCLsAgoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNEhsKDmZyZWVfYWRkcmVzc2VzGAUgASgNSACIAQESFgoOYWRkcmVzc19yZW1lZHkYBiABKAkSSQoPdXNlZF9tZW1vcnlfbWliGAcgAygLMjAuaHlwZXJjb3JlLnYxLlByZXZpZXdSZXNwb25zZS5Vc2VkTWVtb3J5TWliRW50cnkSGwoTaGFzX2NvbXBhcmVkX21vdW50cxgIIAEoCBo0ChJVc2VkTWVtb3J5TWliRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4AUIRCg9fZnJlZV9hZGRyZXNzZXMiMQoLU291cmNlUGF0aHMSDQoFcGF0aHMYASADKAkSEwoLYXBwbGljYXRpb24YAiABKAkifwoHVmVyZGljdBIPCgdyZWZ1c2FsGAEgASgJEhQKDHBvcnRfcmVmdXNhbBgCIAEoCRIdChVzZXJ2aWNlc19vbl9zYW1lX2RhdGEYAyADKAkSLgoJZGF0YWJhc2VzGAQgAygLMhsuaHlwZXJjb3JlLnYxLkRhdGFiYXNlTW91bnQiLQoNRGF0YWJhc2VNb3VudBIMCgRuYW1lGAEgASgJEg4KBnRhcmdldBgCIAEoCSIaCgtXb3JrbG9hZElkcxILCgNpZHMYASADKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYidwoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYSFAoMaGFzX2JhZF9saW5rGAYgASgIIsgBCg1EaXJlY3RNZXNzYWdlEioKCWhlYXJ0YmVhdBgBIAEoCzIXLmh5cGVyY29yZS52MS5IZWFydGJlYXQSEwoLd2FudHNfcmVwbHkYAiABKAgSFAoHc3VtbWFyeRgDIAEoB0gAiAEBEg8KB2J1Y2tldHMYBCADKAcSJQoEbGl2ZRgFIAMoCzIXLmh5cGVyY29yZS52MS5IZWFydGJlYXQSHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYBiADKAlCCgoIX3N1bW1hcnkiPwoFRG91YnQSDwoHbm9kZV9pZBgBIAEoCRIRCglzaWxlbnRfbXMYAiABKA0SEgoKd2F0Y2hlcl9pZBgDIAEoCSKsAwoMUGxhY2VSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCRISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEAoIcmVzdGFydHMYBSABKA0SEQoJZGF0YV9mcm9tGAYgASgJEhQKDGxvc3Rfbm9kZV9pZBgHIAEoCRIsCgdyZWNvcmRzGAggAygLMhsuaHlwZXJjb3JlLnYxLlJlY29yZFZlcnNpb24SFQoNbWluX3VwdGltZV9tcxgUIAEoDRIRCglyZXR1cm5pbmcYFSABKAgSLAoIc2libGluZ3MYFiABKAsyGi5oeXBlcmNvcmUudjEuU2libGluZ0xpbWl0EhoKDW1heF93b3JrbG9hZHMYFyABKA1IAIgBARIrCgpjb21wYW5pb25zGB4gAygLMhcuaHlwZXJjb3JlLnYxLkNvbXBhbmlvbhISCgpzZXRfbWVtYmVyGB8gASgIQhAKDl9tYXhfd29ya2xvYWRzIkAKCUNvbXBhbmlvbhIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkSFAoMaW1hZ2VfZGlnZXN0GAMgASgJIigKDFNpYmxpbmdMaW1pdBILCgNpZHMYASADKAkSCwoDbWF4GAIgASgNImIKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCUoECAMQBFIHcmVjb3JkcyIgCg9TdGFuZEJ5UmVzcG9uc2VKBAgBEAJSB2NyZWF0ZWQifQoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAkSGQoRcmVtYWluaW5nX25vZGVfaWQYBSABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIiChRDaGVja0luc3RhbmNlUmVxdWVzdBIKCgJpZBgBIAEoCSIpChVDaGVja0luc3RhbmNlUmVzcG9uc2USEAoIcHJlc2VuY2UYASABKAkiJAoRU3luY1JvdXRlc1JlcXVlc3QSDwoHbm9kZV9pZBgBIAEoCSIUChJTeW5jUm91dGVzUmVzcG9uc2UiIQoTRmV0Y2hSZXF1ZXN0UmVxdWVzdBIKCgJpZBgBIAEoCSJNChRGZXRjaFJlcXVlc3RSZXNwb25zZRI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QiwAEKDVJlcXVlc3RSZWNvcmQSCgoCaWQYASABKAkSNQoHcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxILCgN1cmwYBSABKAkSEQoJbm9kZV9uYW1lGAYgASgJEhAKCG1pcnJvcmVkGBQgASgIEg8KB2FkZHJlc3MYFSABKAkiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJcCgtMb2NrUmVxdWVzdBILCgNrZXkYASABKAkSDQoFdG9rZW4YAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQAoMTG9ja1Jlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkylgoKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgdQcmV2aWV3EhwuaHlwZXJjb3JlLnYxLlByZXZpZXdSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlByZXZpZXdSZXNwb25zZRJDCgtGaW5kU291cmNlcxIZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxoZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxJFCg1GaW5kTGlzdGVuZXJzEhkuaHlwZXJjb3JlLnYxLldvcmtsb2FkSWRzGhkuaHlwZXJjb3JlLnYxLldvcmtsb2FkSWRzEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USWAoNQ2hlY2tJbnN0YW5jZRIiLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVxdWVzdBojLmh5cGVyY29yZS52MS5DaGVja0luc3RhbmNlUmVzcG9uc2USTwoKU3luY1JvdXRlcxIfLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5TeW5jUm91dGVzUmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2UyXwoPSW5zdGFuY2VTZXJ2aWNlEkwKCUNoYWxsZW5nZRIeLmh5cGVyY29yZS52MS5DaGFsbGVuZ2VSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkNoYWxsZW5nZVJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.ChallengeRequest
@@ -91,6 +91,13 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
    * @generated from field: bool compares_mounts = 5;
    */
   comparesMounts: boolean;
+
+  /**
+   * Whether the called node should look for databases in the writable mounts of each request that it accepts.
+   *
+   * @generated from field: bool finds_databases = 6;
+   */
+  findsDatabases: boolean;
 };
 
 /**
@@ -213,6 +220,13 @@ export type Verdict = Message<"hypercore.v1.Verdict"> & {
    * @generated from field: repeated string services_on_same_data = 3;
    */
   servicesOnSameData: string[];
+
+  /**
+   * The workload's writable mounts that contain the marker file of a database on this node.
+   *
+   * @generated from field: repeated hypercore.v1.DatabaseMount databases = 4;
+   */
+  databases: DatabaseMount[];
 };
 
 /**
@@ -221,6 +235,49 @@ export type Verdict = Message<"hypercore.v1.Verdict"> & {
  */
 export const VerdictSchema: GenMessage<Verdict> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 5);
+
+/**
+ * @generated from message hypercore.v1.DatabaseMount
+ */
+export type DatabaseMount = Message<"hypercore.v1.DatabaseMount"> & {
+  /**
+   * Name of the database program, such as "PostgreSQL".
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Path of the mount in the container.
+   *
+   * @generated from field: string target = 2;
+   */
+  target: string;
+};
+
+/**
+ * Describes the message hypercore.v1.DatabaseMount.
+ * Use `create(DatabaseMountSchema)` to create a new message.
+ */
+export const DatabaseMountSchema: GenMessage<DatabaseMount> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 6);
+
+/**
+ * @generated from message hypercore.v1.WorkloadIds
+ */
+export type WorkloadIds = Message<"hypercore.v1.WorkloadIds"> & {
+  /**
+   * @generated from field: repeated string ids = 1;
+   */
+  ids: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.WorkloadIds.
+ * Use `create(WorkloadIdsSchema)` to create a new message.
+ */
+export const WorkloadIdsSchema: GenMessage<WorkloadIds> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 7);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -244,7 +301,7 @@ export type InstallKeysRequest = Message<"hypercore.v1.InstallKeysRequest"> & {
  * Use `create(InstallKeysRequestSchema)` to create a new message.
  */
 export const InstallKeysRequestSchema: GenMessage<InstallKeysRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 6);
+  messageDesc(file_hypercore_v1_peer, 8);
 
 /**
  * @generated from message hypercore.v1.InstallKeysResponse
@@ -257,7 +314,7 @@ export type InstallKeysResponse = Message<"hypercore.v1.InstallKeysResponse"> & 
  * Use `create(InstallKeysResponseSchema)` to create a new message.
  */
 export const InstallKeysResponseSchema: GenMessage<InstallKeysResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 7);
+  messageDesc(file_hypercore_v1_peer, 9);
 
 /**
  * @generated from message hypercore.v1.CheckNodesRequest
@@ -274,7 +331,7 @@ export type CheckNodesRequest = Message<"hypercore.v1.CheckNodesRequest"> & {
  * Use `create(CheckNodesRequestSchema)` to create a new message.
  */
 export const CheckNodesRequestSchema: GenMessage<CheckNodesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 8);
+  messageDesc(file_hypercore_v1_peer, 10);
 
 /**
  * @generated from message hypercore.v1.CheckNodesResponse
@@ -291,7 +348,7 @@ export type CheckNodesResponse = Message<"hypercore.v1.CheckNodesResponse"> & {
  * Use `create(CheckNodesResponseSchema)` to create a new message.
  */
 export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * @generated from message hypercore.v1.FetchStateRequest
@@ -316,7 +373,7 @@ export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
  * Use `create(FetchStateRequestSchema)` to create a new message.
  */
 export const FetchStateRequestSchema: GenMessage<FetchStateRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * @generated from message hypercore.v1.FetchStatesRequest
@@ -329,7 +386,7 @@ export type FetchStatesRequest = Message<"hypercore.v1.FetchStatesRequest"> & {
  * Use `create(FetchStatesRequestSchema)` to create a new message.
  */
 export const FetchStatesRequestSchema: GenMessage<FetchStatesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * A node's state, or the delta between two versions.
@@ -408,7 +465,7 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
  * Use `create(StateUpdateSchema)` to create a new message.
  */
 export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * Announces the current version of a node's state. A heartbeat is gossiped after the state has changed, or to
@@ -458,7 +515,7 @@ export type Heartbeat = Message<"hypercore.v1.Heartbeat"> & {
  * Use `create(HeartbeatSchema)` to create a new message.
  */
 export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * A packet that is sent directly to a few members, and is not gossiped further.
@@ -517,7 +574,7 @@ export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
  * Use `create(DirectMessageSchema)` to create a new message.
  */
 export const DirectMessageSchema: GenMessage<DirectMessage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * A suspicion that a node has failed, gossiped by a member that watches the node and has missed its
@@ -553,7 +610,7 @@ export type Doubt = Message<"hypercore.v1.Doubt"> & {
  * Use `create(DoubtSchema)` to create a new message.
  */
 export const DoubtSchema: GenMessage<Doubt> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.PlaceRequest
@@ -662,7 +719,7 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  * Use `create(PlaceRequestSchema)` to create a new message.
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.Companion
@@ -689,7 +746,7 @@ export type Companion = Message<"hypercore.v1.Companion"> & {
  * Use `create(CompanionSchema)` to create a new message.
  */
 export const CompanionSchema: GenMessage<Companion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.SiblingLimit
@@ -713,7 +770,7 @@ export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
  * Use `create(SiblingLimitSchema)` to create a new message.
  */
 export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -735,7 +792,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -748,7 +805,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -793,7 +850,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 23);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -813,7 +870,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 24);
 
 /**
  * @generated from message hypercore.v1.CheckInstanceRequest
@@ -830,7 +887,7 @@ export type CheckInstanceRequest = Message<"hypercore.v1.CheckInstanceRequest"> 
  * Use `create(CheckInstanceRequestSchema)` to create a new message.
  */
 export const CheckInstanceRequestSchema: GenMessage<CheckInstanceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 23);
+  messageDesc(file_hypercore_v1_peer, 25);
 
 /**
  * @generated from message hypercore.v1.CheckInstanceResponse
@@ -850,7 +907,7 @@ export type CheckInstanceResponse = Message<"hypercore.v1.CheckInstanceResponse"
  * Use `create(CheckInstanceResponseSchema)` to create a new message.
  */
 export const CheckInstanceResponseSchema: GenMessage<CheckInstanceResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 24);
+  messageDesc(file_hypercore_v1_peer, 26);
 
 /**
  * @generated from message hypercore.v1.SyncRoutesRequest
@@ -867,7 +924,7 @@ export type SyncRoutesRequest = Message<"hypercore.v1.SyncRoutesRequest"> & {
  * Use `create(SyncRoutesRequestSchema)` to create a new message.
  */
 export const SyncRoutesRequestSchema: GenMessage<SyncRoutesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 25);
+  messageDesc(file_hypercore_v1_peer, 27);
 
 /**
  * @generated from message hypercore.v1.SyncRoutesResponse
@@ -880,7 +937,7 @@ export type SyncRoutesResponse = Message<"hypercore.v1.SyncRoutesResponse"> & {
  * Use `create(SyncRoutesResponseSchema)` to create a new message.
  */
 export const SyncRoutesResponseSchema: GenMessage<SyncRoutesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 26);
+  messageDesc(file_hypercore_v1_peer, 28);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -897,7 +954,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 27);
+  messageDesc(file_hypercore_v1_peer, 29);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -914,7 +971,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 28);
+  messageDesc(file_hypercore_v1_peer, 30);
 
 /**
  * Record "request/NODE/N": the spawn request of a workload on that node that can fail over. Encrypted,
@@ -975,7 +1032,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 29);
+  messageDesc(file_hypercore_v1_peer, 31);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -999,7 +1056,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 30);
+  messageDesc(file_hypercore_v1_peer, 32);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -1012,7 +1069,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 31);
+  messageDesc(file_hypercore_v1_peer, 33);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -1029,7 +1086,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 32);
+  messageDesc(file_hypercore_v1_peer, 34);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -1042,7 +1099,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 33);
+  messageDesc(file_hypercore_v1_peer, 35);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -1092,7 +1149,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
  * Use `create(LockRequestSchema)` to create a new message.
  */
 export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 34);
+  messageDesc(file_hypercore_v1_peer, 36);
 
 /**
  * @generated from message hypercore.v1.LockResponse
@@ -1124,7 +1181,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
  * Use `create(LockResponseSchema)` to create a new message.
  */
 export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 35);
+  messageDesc(file_hypercore_v1_peer, 37);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -1185,6 +1242,16 @@ export const PeerService: GenService<{
     methodKind: "unary";
     input: typeof SourcePathsSchema;
     output: typeof SourcePathsSchema;
+  },
+  /**
+   * Returns the subset of the given workloads of the node that listen on a socket, other than on loopback.
+   *
+   * @generated from rpc hypercore.v1.PeerService.FindListeners
+   */
+  findListeners: {
+    methodKind: "unary";
+    input: typeof WorkloadIdsSchema;
+    output: typeof WorkloadIdsSchema;
   },
   /**
    * Starts a workload on the called node. The calling node chooses the workload's id.

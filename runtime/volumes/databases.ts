@@ -1,0 +1,78 @@
+/**
+ * Recognizes the data directories of common databases. Only one server may run on such a directory. Their own
+ * lock files often cannot enforce that, because each container has its own process ids.
+ *
+ * @module
+ */
+
+import { posix } from "node:path";
+import { isWithin } from "./names.ts";
+
+export interface Database {
+  name: string;
+  /** The data directories in the official image and in Bitnami's. */
+  targets: readonly string[];
+  /** Name of a file that the database creates in its data directory. */
+  marker: string;
+  /** The environment variable that chooses another data directory. */
+  variable?: string;
+}
+
+/** MariaDB precedes MySQL, because its directory has the markers of both. */
+const DATABASES: readonly Database[] = [
+  {
+    name: "PostgreSQL",
+    targets: ["/var/lib/postgresql", "/bitnami/postgresql"],
+    marker: "PG_VERSION",
+    variable: "PGDATA",
+  },
+  { name: "MariaDB", targets: ["/bitnami/mariadb"], marker: "aria_log_control" },
+  { name: "MySQL or MariaDB", targets: ["/var/lib/mysql", "/bitnami/mysql"], marker: "ibdata1" },
+  { name: "MongoDB", targets: ["/data/db", "/bitnami/mongodb"], marker: "WiredTiger" },
+];
+
+/** Maximum number of entries of a directory that {@linkcode databaseIn} searches for subdirectories. */
+const MAX_ENTRIES = 64;
+
+/**
+ * Returns the database that stores its data in a mount, judging by the mount's path in the container. `env` has
+ * the container's variables as `NAME=VALUE`.
+ */
+export function databaseAt(target: string, env: readonly string[] = []): Database | undefined {
+  const path = posix.resolve("/", target);
+  return DATABASES.find(({ targets, variable }) => {
+    const chosen = variable && env.findLast((entry) => entry.startsWith(`${variable}=/`));
+    if (chosen && isWithin(posix.resolve(chosen.slice(chosen.indexOf("=") + 1)), path)) return true;
+    return targets.some((each) => isWithin(path, each));
+  });
+}
+
+/**
+ * Returns the database whose marker file is in a directory of this machine or, with `includesSubdirectories`,
+ * one level below it. Returns undefined for a path that is missing or is not a directory.
+ */
+export async function databaseIn(
+  directory: string,
+  { includesSubdirectories = false }: { includesSubdirectories?: boolean } = {},
+): Promise<Database | undefined> {
+  for (const database of DATABASES) {
+    const marker = await Deno.lstat(`${directory}/${database.marker}`).catch(ignoreAbsent);
+    if (marker?.isFile) return database;
+  }
+  const names = includesSubdirectories ? await subdirectories(directory).catch(ignoreAbsent) : [];
+  for (const name of names ?? []) {
+    const database = await databaseIn(`${directory}/${name}`);
+    if (database !== undefined) return database;
+  }
+}
+
+async function subdirectories(directory: string): Promise<string[]> {
+  const entries: Deno.DirEntry[] = [];
+  for await (const entry of Deno.readDir(directory)) if (entries.push(entry) === MAX_ENTRIES) break;
+  return entries.filter(({ isDirectory }) => isDirectory).map(({ name }) => name);
+}
+
+function ignoreAbsent(error: unknown): undefined {
+  if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return undefined;
+  throw error;
+}
