@@ -1478,6 +1478,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.RestoreOffsiteResponse.at_ms": "Point in time that the restored data is from.",
   "hypercore.v1.RecoverRequest.at_ms": "The newest offsite backup made at or before this time is recovered. If zero, the newest of all backups is\nrecovered.",
   "hypercore.v1.RecoverRequest.read_only": "If set, the recovered cluster never writes to the offsite repository, so that another cluster can keep\nusing it for its backups.",
+  "hypercore.v1.RecoverRequest.allows_second_run": "Consent to run the backup's applications, workloads and schedules while the other cluster runs them too.\nRequired with read_only; without it the call fails with FAILED_PRECONDITION.",
   "hypercore.v1.RecoverEvent.outcome": "The result of the recovery. Sent as the stream's last event.",
   "hypercore.v1.RecoverOutcome.at_ms": "When the offsite backup that was recovered had been made.",
   "hypercore.v1.RecoverOutcome.volumes_at_ms": "For each recovered volume, by name: when its data was backed up.",

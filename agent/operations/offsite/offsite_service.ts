@@ -6,6 +6,7 @@ import {
   OffsiteTargetSchema,
   type SavedCluster,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { forwarded, principalOf } from "../../rpc/principal.ts";
@@ -111,7 +112,17 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       const restored = await offsite.restore(volume, { ...options, client: principalOf(context) });
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
-    async *recover({ target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly }, context) {
+    async *recover(
+      { target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly, allowsSecondRun },
+      context,
+    ) {
+      if (isReadOnly && !allowsSecondRun) {
+        throw new RuntimeError(
+          "precondition",
+          "Cannot recover: the applications and schedules would run beside those of the real cluster; " +
+            "confirm that with --yes, or with the field allows_second_run",
+        );
+      }
       const { signal } = context;
       const options = { atMs: Number(atMs) || undefined, isReadOnly, client: principalOf(context), signal };
       for await (

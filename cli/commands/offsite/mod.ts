@@ -108,6 +108,7 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
         ),
       ),
     )
+    .addOption(onlyFlag(new Option("-y, --yes", "with --read-only: do not ask for confirmation")))
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));
 }

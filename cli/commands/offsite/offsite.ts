@@ -11,7 +11,7 @@ import { intervalText } from "../../../runtime/lib/text.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { RESTORING, showProgress } from "../../client/operations.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { readAll, readHidden } from "../../input.ts";
+import { isConfirmed, readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -183,11 +183,13 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
 /** Runs `hypercore backup recover TARGET`. Fails if any part of the cluster could not be recovered. */
 export async function recover(
   url: string,
-  options: ClientOptions & TargetFlags & { at?: number; readOnly?: boolean; json?: true },
+  options: ClientOptions & TargetFlags & { at?: number; readOnly?: boolean; yes?: true; json?: true },
   io: Io,
 ): Promise<number> {
+  const { readOnly, yes } = options;
+  if (readOnly && !yes) await confirmSecondRun(io);
   const target = await readTarget(url, { keyFile: "-", ...options }, io);
-  const request = { target, atMs: BigInt(options.at ?? 0), readOnly: options.readOnly };
+  const request = { target, atMs: BigInt(options.at ?? 0), readOnly, allowsSecondRun: readOnly };
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: RESTORING });
@@ -222,6 +224,18 @@ export async function recover(
     ]),
   );
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
+}
+
+/** Asks before a practice recovery, whose applications do their work a second time. Throws without consent. */
+async function confirmSecondRun(io: Io): Promise<void> {
+  await io.err(formatLines([
+    "! starts the applications and schedules with their real secrets, while the real cluster runs them too",
+    "  They can send mail, charge customers or change outside data twice. Block this machine's access to such services first.",
+  ]));
+  if (!io.stdinIsTerminal) {
+    throw new UsageError("Cannot recover: there is no terminal to ask; --yes confirms it");
+  }
+  if (!await isConfirmed("Start them?", io)) throw new CommandError("Cannot recover: nothing was changed");
 }
 
 /**

@@ -49,7 +49,7 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     return node;
   };
   const recover = async (node: TestNode) => {
-    const { warnings } = await cli(node, `recover ${target} --read-only`, recoveryKey);
+    const { warnings } = await cli(node, `recover ${target} --read-only --yes`, recoveryKey);
     assert.deepEqual([shop.runsOn(node), shop.rows(node)], [true, ["1 saved"]]);
     return warnings.join();
   };

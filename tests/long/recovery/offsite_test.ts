@@ -147,7 +147,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
 
   // The next step shows that the cluster may still write.
   await step("a drill recovers without a claim to the target", async () => {
-    await lab.json(drill, "recover TARGET --read-only", key);
+    await lab.json(drill, "recover TARGET --read-only --yes", key);
     assert.equal(await read(drill, "shop_db"), "row 1");
     await lab.refuses(drill, "offsite status", /no offsite target is set/);
   });
