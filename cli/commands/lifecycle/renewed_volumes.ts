@@ -7,6 +7,7 @@
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { findApplication } from "../../client/names.ts";
+import { CommandError } from "../../exit.ts";
 import { formatLines } from "../../output/mod.ts";
 import { whenUnused } from "../volumes/when_unused.ts";
 import type { Selection, Targets } from "./targets.ts";
@@ -31,21 +32,25 @@ export async function volumesToRenew(
 
 /**
  * Renames anonymous volumes, so that their services get fresh ones at the next start, and prints the new
- * names. A failure is only a warning, so that `down && up` still brings the services back.
+ * names. Tries each volume, and then throws {@linkcode CommandError} if one still has its old content.
  */
 export async function renewVolumes(names: readonly string[], { api, io }: Command): Promise<void> {
+  const problems: string[] = [];
   for (const name of names) {
     const setAside = () => api.client(VolumeService).setAside({ name, isRenewal: true }, { timeoutMs: 0 });
-    const line = await whenUnused(setAside, { io })
-      .catch(api.failure(`Cannot renew the anonymous volume "${name}"`))
-      .then(
-        ({ keptAs }) =>
-          `the anonymous volume ${name} is filled from the image at the next start; ` +
-          `its old content is kept until you delete it with "hypercore volume remove ${keptAs}"`,
-        (error) =>
-          `warning: ${reasonOf(error)}. Its service keeps the old content at the next start; ` +
-          'to renew it then, repeat "down" and "up"',
+    try {
+      const { keptAs } = await whenUnused(setAside, { io })
+        .catch(api.failure(`Cannot renew the anonymous volume "${name}"`));
+      await io.err(formatLines([
+        `the anonymous volume ${name} is filled from the image at the next start; ` +
+        `its old content is kept until you delete it with "hypercore volume remove ${keptAs}"`,
+      ]));
+    } catch (error) {
+      problems.push(
+        `${reasonOf(error)}. Its service is removed, but would start again with the old content; ` +
+          `"hypercore volume remove ${name}" deletes that content`,
       );
-    await io.err(formatLines([line]));
+    }
   }
+  if (problems.length > 0) throw new CommandError(problems.join(". "));
 }
