@@ -62,6 +62,11 @@ export function planText(plan: MigrationPlan): string {
         formatBytes(sizeBytes)
       })`
     ),
+    ...plan.kept.map(({ volume, source }) =>
+      `! uses the data that the cluster already has in the external volume ${volume}, instead of the data in Docker's volume ${
+        shortName(source.Name)
+      }`
+    ),
     ...unmountedFilesLines(plan.unmountedFiles),
     ...exposedServices(plan).map((name) =>
       `! clients reach ${name} on the host network as soon as it starts; if the migration then fails, Docker runs the project again, and what those clients wrote stays only in the cluster`
@@ -114,9 +119,6 @@ export function planWarnings(plan: MigrationPlan, shared: readonly string[]): st
     )
   );
   return formatLines([
-    ...kept.map(({ volume }) =>
-      `the external volume ${volume} already exists in the cluster, so Docker's volume is not copied`
-    ),
     ...volumesLeft(plan, [...copies, ...kept]).filter((name) => !shared.includes(name)).map((name) =>
       `Docker's volume ${shortName(name)} is not copied, because no deployed service mounts it`
     ),
