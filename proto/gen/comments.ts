@@ -1263,7 +1263,6 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.LostVolume.mirror": "Name of the node whose mirror copy replaces the lost volume. If restore_at_ms is set too, the mirror copy\nis outdated, and restore_at_ms is the time of its data.",
   "hypercore.v1.LostWorkload.name": "The workload's name, or its id if it has no name.",
   "hypercore.v1.LostWorkload.obstacle": "Why the workload cannot be restarted, and what to do about it; empty if it will be restarted.",
-  "hypercore.v1.LostWorkload.empty_volumes": "Names of the workload's volumes that will start empty.",
   "hypercore.v1.DeclareLostRequest.nodes": "Names or ids of the nodes to declare lost.",
   "hypercore.v1.DeclareLostRequest.gone_volume_ids": "Ids of the volumes without a backup whose data the operator agrees to discard. The call fails if any\nother volume would lose its data.",
   "hypercore.v1.LossStep.failed": "Whether this step has failed. The remaining steps still run.",

@@ -19,7 +19,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { clientName, scopeOf } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { ClusterCheck, Report } from "./cluster_check.ts";
-import { isGone, type LossPlan } from "./core/loss_plan.ts";
+import type { LossPlan } from "./core/loss_plan.ts";
 import { downNodes } from "./core/outage.ts";
 import { rebootState } from "./core/reboot_state.ts";
 import type { FindingList } from "./list/finding_list.ts";
@@ -147,7 +147,6 @@ function planMessage(
   { nodes, overridesMajority, groups, lostBackups, warnings }: LossPlan,
 ): MessageInitShape<typeof LossPlanSchema> {
   const volumes = groups.flatMap(({ volumes }) => volumes);
-  const gone = new Set(volumes.filter(isGone).map(({ register }) => register));
   return {
     nodes: nodes.map(({ id, name }) => ({ id, name })),
     overridesMajority,
@@ -161,12 +160,7 @@ function planMessage(
       movedTo,
       mirror: mirror?.nodeName,
     })),
-    workloads: groups.flatMap(({ workloads }) => workloads).map((
-      { workload: { name, volumes }, obstacle },
-    ) => ({
-      name,
-      obstacle,
-      emptyVolumes: volumes.flatMap(({ register }) => gone.has(register) ? register.name : []),
-    })),
+    workloads: groups.flatMap(({ workloads }) => workloads)
+      .map(({ workload: { name }, obstacle }) => ({ name, obstacle })),
   };
 }

@@ -282,7 +282,7 @@ export class NodeLoss {
   async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: StepOptions): Promise<void> {
     const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#options;
     const spawned = groups.flatMap(({ workloads }) => workloads)
-      .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
+      .filter((each) => canStartAgain(each) && each.workload.request.replica === undefined)
       .map(({ workload }) => workload);
     // First store the spawn requests of the lost nodes' standalone workloads, so that the workloads can be
     // restarted later. The members forget a node's workloads once that node is removed.
@@ -343,16 +343,15 @@ export class NodeLoss {
     } catch (error) {
       return fail(error);
     }
-    for (const { workload: { state, request }, obstacle } of group.workloads) {
+    for (const { workload: { state, request } } of group.workloads.filter((each) => !canStartAgain(each))) {
       // If a workload of the lost node cannot be started again, remove it, unless it is a replica. A replica
       // stays part of its application, which reports why it cannot start.
-      if (obstacle !== undefined && request.replica === undefined) {
-        driver.tombstone({ id: state.id, generation: state.generation });
-      }
+      if (request.replica === undefined) driver.tombstone({ id: state.id, generation: state.generation });
     }
     const sorted = group.workloads.toSorted((a, b) => order.rankOf(a.workload) - order.rankOf(b.workload));
-    for (const { workload, obstacle, isMoved } of sorted) {
+    for (const { workload, obstacle, awaitsData, isMoved } of sorted) {
       if (isMoved) report({ text: `started ${workload.name} on ${core.nodeName(workload.nodeId!)}` });
+      else if (awaitsData) report({ text: `${workload.name} stays stopped: ${obstacle}` });
       else if (obstacle === undefined) {
         await order.awaitDependencies(workload, {
           onWait: ({ service, condition }) =>
@@ -390,7 +389,7 @@ export class NodeLoss {
       report({ text });
     }
     for (const each of group.workloads) await this.#endMove(each, options);
-    await this.#restore(group, starting, options);
+    await this.#restore(group, options);
   }
 
   /** Waits for a lock. Returns a function that releases it. */
@@ -460,7 +459,6 @@ export class NodeLoss {
 
   async #restore(
     group: GroupPlan,
-    starting: readonly WorkloadInfo[],
     { report, signal, by }: StepOptions,
   ): Promise<void> {
     const { nodeId: selfId, registers: { records }, core, network, recordSync } = this.#options;
@@ -470,7 +468,8 @@ export class NodeLoss {
     const abandoned = saved.filter(({ current }) => current.copyId === "");
     if (abandoned.length === 0) return;
     const taken = saved.find(({ current }) => current.copyId !== "")?.current.holder;
-    const nodeId = group.nodeId ?? taken ?? await this.#choose(starting, signal);
+    const users = group.workloads.filter(canStartAgain).map(({ workload }) => workload);
+    const nodeId = group.nodeId ?? taken ?? await this.#choose(users, signal);
     const atMs = Object.fromEntries(abandoned.map(({ current, atMs }) => [current.id, BigInt(atMs)]));
     const offsiteIds = group.volumes.flatMap(({ register, isOffsite }) => isOffsite ? register.id : []);
     if (nodeId === selfId) await restoreAbandoned(this.#options, { atMs, offsiteIds }, signal);
@@ -541,6 +540,11 @@ export class NodeLoss {
 
 function startingIn({ workloads }: GroupPlan): WorkloadInfo[] {
   return workloads.flatMap(({ workload, obstacle }) => obstacle === undefined ? workload : []);
+}
+
+/** Returns whether a workload of a lost node can start again, now or once its volumes have data. */
+function canStartAgain({ obstacle, awaitsData = false }: GroupPlan["workloads"][number]): boolean {
+  return obstacle === undefined || awaitsData;
 }
 
 export interface AbandonedVolumesOptions {

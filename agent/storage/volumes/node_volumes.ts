@@ -23,6 +23,7 @@ import { remove } from "./core/epochs.ts";
 import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
 import { requirePaths } from "./missing_paths.ts";
 import type { ReadDirectories } from "./read_directories.ts";
+import { acknowledgeLoss, adviseOnDiscarded, isDiscarded } from "./discarded_volumes.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
 import { createCopy, restoreNotice, Restores } from "./restores.ts";
@@ -397,6 +398,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       if (volume.isMirrored) await copies.mirrors?.close(name);
       if (copies.stateOf(volume) === "current") await this.#delete(name);
     });
+    // Whoever deletes a volume expects an empty one next, even if an earlier volume of this name was lost.
+    await acknowledgeLoss(name, copies.cluster.registers);
   }
 
   /**
@@ -691,6 +694,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (primaries.length > 0) throw refusal(name, dataIsOn(primaries));
     const reason = cluster.uncertainty();
     if (reason !== undefined) throw refusal(name, `it may exist on another node: ${reason}`);
+    if (cluster.registers.records.registers(name).some(isDiscarded)) {
+      throw refusal(name, `its data was lost with its node; ${adviseOnDiscarded(name)}`);
+    }
   }
 }
 

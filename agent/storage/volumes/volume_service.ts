@@ -41,6 +41,7 @@ import { reachOf } from "./core/node_reach.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import { VolumeExports, type VolumeExportsOptions } from "./volume_export.ts";
+import { acknowledgeLoss } from "./discarded_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
@@ -152,8 +153,9 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       return {};
     },
     async acknowledge({ name }) {
+      const wasLost = await acknowledgeLoss(name, options.volumes.copies.cluster.registers);
       const registers = volumeRecords.registers(name).filter(({ holder }) => holder !== "");
-      if (registers.length === 0) throw notFound(name);
+      if (registers.length === 0 && !wasLost) throw notFound(name);
       for (const register of registers) await options.volumes.restores.acknowledge(register);
       return {};
     },

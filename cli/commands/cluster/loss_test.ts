@@ -75,7 +75,7 @@ Deno.test("node lost prints its plan, and changes nothing without a confirmation
         nodes: [{ id: "id3", name: "n3" }],
         overridesMajority: true,
         volumes: [{ id: "a", name: "pg", restoreAtMs: 1_000n }, { id: "b", name: "tmp" }],
-        workloads: [{ name: "db", emptyVolumes: ["tmp"] }, { name: "old", obstacle: "why" }],
+        workloads: [{ name: "db" }, { name: "old", obstacle: "why" }],
       }),
       async *declareLost({ nodes, goneVolumeIds }) {
         declared.push([nodes, goneVolumeIds]);
@@ -92,7 +92,7 @@ Deno.test("node lost prints its plan, and changes nothing without a confirmation
       /^Running\.\nData\.\nBackup\.\n\nThe plan LOSES DATA of the volumes pg, tmp:\n/,
       /pg is restored as of 1970-01-01T00:00:01/,
       /tmp is GONE/,
-      /EMPTY volume in place of tmp/,
+      /db starts again/,
       /old does NOT start again: why/,
       /switched off/,
     ]

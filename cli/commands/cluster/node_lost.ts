@@ -88,12 +88,9 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
     ...volumes.map((volume) => `volume ${volume.name} ${outcomeOf(volume)}`),
     ...warnings,
     ...lostBackups.map((name) => `volume ${name} keeps its data, but its backups in the cluster are GONE`),
-    ...workloads.map(({ name, obstacle, emptyVolumes }) => {
-      if (obstacle !== "") return `${name} does NOT start again: ${obstacle}`;
-      return `${name} starts again${
-        emptyVolumes.length > 0 ? `, with an EMPTY volume in place of ${emptyVolumes.join(", ")}` : ""
-      }`;
-    }),
+    ...workloads.map(({ name, obstacle }) =>
+      obstacle === "" ? `${name} starts again` : `${name} does NOT start again: ${obstacle}`
+    ),
   ];
   const lines = [heading, ...changes.map((line) => `  ${line}`)];
   if (overridesMajority) {
@@ -133,11 +130,7 @@ function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups, w
     })),
     lostBackups,
     warnings,
-    workloads: workloads.map(({ name, obstacle, emptyVolumes }) => ({
-      name,
-      obstacle: obstacle || undefined,
-      emptyVolumes,
-    })),
+    workloads: workloads.map(({ name, obstacle }) => ({ name, obstacle: obstacle || undefined })),
   };
 }
 

@@ -61,7 +61,9 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeRestore } = await import("./volume.ts");
       finish(await volumeRestore(name, options, io));
     });
-  clientCommand(volume, "acknowledge").description("dismiss the notice that a volume was restored")
+  clientCommand(volume, "acknowledge").description(
+    "dismiss the notice that a volume was restored, or allow an empty volume in place of a lost one",
+  )
     .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
     .action(async (name, options) => {

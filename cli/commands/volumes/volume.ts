@@ -140,9 +140,9 @@ export async function volumeAcknowledge(
   const name = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   await api.client(VolumeService).acknowledge({ name })
-    .catch(api.failure(`Cannot acknowledge the restore of volume "${printable(name)}"`));
+    .catch(api.failure(`Cannot acknowledge the notice about volume "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
-  await printDone(`Dismissed the notice about the restore of the volume "${name}".`, io, options);
+  await printDone(`Dismissed the notice about the volume "${name}".`, io, options);
   return exitCode.ok;
 }
 

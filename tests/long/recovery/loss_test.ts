@@ -182,6 +182,9 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
           return false;
         }),
     );
+    await until("all with data run", () => running(n1) === "db,kept,plain,web,wiki");
+    await n1.call("hypercore.v1.VolumeService/Acknowledge", { name: "cache" });
+    await declare(n1, request.nodes);
     await until("all run", () => running(n1) === "cache,db,kept,plain,web,wiki");
     assert.deepEqual([await read(n1, "shop_db"), await read(n1, "wiki")], ["saved", "saved"]);
     const { id } = n1.running.cluster.core.named("wiki")!.workload;

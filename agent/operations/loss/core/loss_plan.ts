@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
+import { isAnonymous, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
@@ -9,6 +9,7 @@ import { exclusiveShares } from "../../../spec/shares.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
 import { isInSyncOn, loweredWarning, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf, type MirrorCopy, type Register } from "../../../storage/volumes/core/register.ts";
+import { adviseOnDiscarded } from "../../../storage/volumes/discarded_volumes.ts";
 import {
   backupTimes,
   groupsAmong,
@@ -51,9 +52,10 @@ export interface GroupPlan {
   volumes: VolumePlan[];
   /**
    * The workloads that use the volumes. `obstacle` says why a workload is not restarted. `isMoved` means that
-   * the workload's unfinished move is completed; otherwise, such a move is rolled back.
+   * the workload's unfinished move is completed; otherwise, such a move is rolled back. `awaitsData` means
+   * that the only obstacle is a volume without data, so the workload is kept until the operator has decided.
    */
-  workloads: { workload: WorkloadInfo; obstacle?: string; isMoved?: boolean }[];
+  workloads: { workload: WorkloadInfo; obstacle?: string; awaitsData?: boolean; isMoved?: boolean }[];
   /**
    * Id of the live node that already has some of this group's volumes, after a move or an interrupted
    * recovery.
@@ -215,6 +217,8 @@ function groupPlans(loss: Loss): GroupPlan[] {
     nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(directoryNodeId) ||
       volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
   );
+  const discardedBefore = (snapshot.discarded ?? []).map(({ name }) => name)
+    .filter((name) => !snapshot.volumes.some(({ register }) => register.name === name));
   const plan = (volumes: readonly VolumeInfo[], workloads: readonly WorkloadInfo[]): GroupPlan => {
     const lost = volumes.filter(isLost);
     const moved = workloads.filter((workload) => completesMove(workload, loss));
@@ -237,15 +241,17 @@ function groupPlans(loss: Loss): GroupPlan[] {
       ),
       { snapshot, nodeId },
     );
+    const plans = lost.map((volume): VolumePlan => {
+      const [{ register }, receiver] = [volume, receiverOf(volume)];
+      if (mirrors.has(volume)) return { register, mirror: mirrors.get(volume) };
+      if (outdated.has(register)) return { register, ...outdated.get(register) };
+      return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
+    });
+    const gone = [...plans.filter(isGone).map(({ register }) => register.name), ...discardedBefore];
     return {
-      volumes: lost.map((volume) => {
-        const [{ register }, receiver] = [volume, receiverOf(volume)];
-        if (mirrors.has(volume)) return { register, mirror: mirrors.get(volume) };
-        if (outdated.has(register)) return { register, ...outdated.get(register) };
-        return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
-      }),
+      volumes: plans,
       workloads: workloads.map((workload) =>
-        moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: blockerOf(workload) }
+        moved.includes(workload) ? { workload, isMoved: true } : { workload, ...obstacleOf(workload, gone) }
       ),
       nodeId: nodeId ?? [...outdated.values()].at(0)?.mirror.nodeId,
     };
@@ -448,6 +454,23 @@ function shareWarnings(groups: readonly GroupPlan[]): string[] {
       someOf(names)
     }; first turn the lost machine off, or two instances may write there`,
   ];
+}
+
+/** Returns why a workload is not restarted, if so. `gone` has the names of the volumes whose data is lost. */
+function obstacleOf(
+  workload: WorkloadInfo,
+  gone: readonly string[],
+): Pick<GroupPlan["workloads"][number], "obstacle" | "awaitsData"> {
+  const { request, request: { replica } } = workload;
+  const obstacle = blockerOf(workload);
+  const names = gone.filter((name) =>
+    requestedVolumes(request).includes(name) ||
+    (replica !== undefined && slotOfVolume(name) === replica.slotId)
+  );
+  if (obstacle !== undefined || names.length === 0) return { obstacle };
+  const choices = names.map((name) => `the data of volume ${name} is gone; ${adviseOnDiscarded(name)}`);
+  const next = replica === undefined ? `Then run "hypercore node lost" again` : "It then starts by itself";
+  return { obstacle: `${choices.join("; also, ")}. ${next}`, awaitsData: true };
 }
 
 function blockerOf({ request, isComplete, directoryOwner }: WorkloadInfo): string | undefined {
