@@ -77,7 +77,8 @@ export async function restartWorkload(
 
 /**
  * Stops a workload's process until {@linkcode restartWorkload} is called, even across reboots. Does nothing
- * if it is already stopped or has exited for good. Throws `precondition` for a job, and during a move.
+ * if it is already stopped or has exited for good. Throws `precondition` for a job, and during a move. Resolves
+ * once the mirrors have all that the process has written, and throws `unavailable` if they cannot get it.
  */
 export function stopInPlace(
   context: WorkloadContext,
@@ -97,10 +98,15 @@ export function stopInPlace(
       await context.resume(workload);
       throw error;
     }
-    if (workload.phase === "stopping") return;
-    enterStopped(context, workload);
-    if (wasRunning) context.emit("exited", workload.id, STOPPED_ON_REQUEST);
-    await context.syncRoutes();
+    try {
+      await context.options.volumes.flush?.(workload.spec.mounts, context.closing.signal);
+    } finally {
+      if (workload.phase !== "stopping") {
+        enterStopped(context, workload);
+        if (wasRunning) context.emit("exited", workload.id, STOPPED_ON_REQUEST);
+        await context.syncRoutes();
+      }
+    }
   });
 }
 

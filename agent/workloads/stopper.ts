@@ -22,8 +22,8 @@ export interface StopOptions {
 }
 
 /**
- * Stops and removes a workload: withdraws its route, drains in-flight requests, then removes the container. Concurrent calls share
- * one stop. A failed stop is retried with exponential backoff, even after a restart of the agent.
+ * Stops and removes a workload: withdraws its route, drains in-flight requests, removes the container, and flushes its mirrored
+ * volumes. Concurrent calls share one stop. A failed stop is retried with exponential backoff, even after a restart of the agent.
  */
 export function stopWorkload(
   context: WorkloadContext,
@@ -35,7 +35,7 @@ export function stopWorkload(
 
 async function carryOut(context: WorkloadContext, workload: Workload, options: StopOptions): Promise<void> {
   const { graceMs = workload.spec.stopGraceMs } = options;
-  const { engine, ballast, log } = context.options;
+  const { engine, ballast, volumes, log } = context.options;
   const { id } = workload;
   const address = isExposed(workload.spec) ? workload.routable.address : undefined;
   workload.setTimer(undefined);
@@ -69,6 +69,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
       if (workload.record.givenTo !== undefined) await discardVolumes(context, workload);
       const onExit = () => releaseDependencies(context, workload);
       await engine.remove(id, { graceMs, onExit, signal: context.closing.signal });
+      // A replaced instance's mirrors may belong to its successor already, and then accept no writes.
+      if (options.replaced === undefined) await volumes.flush?.(workload.spec.mounts, context.closing.signal);
       if (workload.record.takenFrom !== undefined) await withdrawVolumes(context, workload);
       await removeVolumesOfRun(context, workload);
     });

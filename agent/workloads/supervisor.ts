@@ -208,7 +208,7 @@ export class Supervisor {
    */
   async #settle(workload: Workload): Promise<void> {
     const { id, record, spec, ended } = workload;
-    const { engine, setTimer } = this.#context.options;
+    const { engine, volumes, setTimer } = this.#context.options;
     if (spec.job?.isTemporary) {
       const remove = () => stopWorkload(this.#context, workload);
       workload.setTimer(setTimer(() => {
@@ -219,6 +219,8 @@ export class Supervisor {
     try {
       await engine.setLabels(id, encodeState(record));
       await engine.retire(id, { signal });
+      // Whoever waits for a job takes its end as proof that its results are stored.
+      if (spec.job !== undefined) await volumes.flush?.(spec.mounts, signal);
     } finally {
       ended.abort();
     }

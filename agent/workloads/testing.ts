@@ -247,6 +247,7 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   remove: done,
   of: () => Promise.resolve([]),
   requireCurrent: done,
+  flush: done,
   restoreNotices: () => [],
   copyWarning: () => undefined,
   get handover(): never {
