@@ -18,6 +18,7 @@ import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/kernel_limits.ts";
 import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/host_leftovers.ts";
+import { VOLUMES_DIR, VolumeStore } from "../runtime/volumes/mod.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
@@ -25,6 +26,7 @@ import type { AgentConfig } from "./config.ts";
 import { followResolvers } from "./network/discovery/node_resolvers.ts";
 import { checkIngress, newIngress } from "./network/ingress/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
+import { WriteLossLog } from "./storage/volumes/write_loss_log.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { markDataFormat } from "./node/data_format.ts";
 import { FirewallPorts } from "./node/firewall_ports.ts";
@@ -294,23 +296,33 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
+  const writeLosses = await WriteLossLog.open(config, log);
   try {
     for (const address of await findFloatingLeftovers(config.entry?.addresses ?? [])) await address.remove();
     await stopProxies(config.stateDir);
     await endProcesses(config, { log });
   } finally {
-    await endMirrorDaemons(config, log);
+    await endMirrorDaemons(config, { writeLosses, log });
   }
+  await writeLosses.noteShutdown();
 }
 
 /**
  * Flushes and unmounts the mirrored volumes that an earlier agent left mounted, and stops the QEMU storage
  * daemons that serve their disk images.
  */
-async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<void> {
+async function endMirrorDaemons(
+  { dataDir, stateDir }: AgentConfig,
+  { writeLosses, log }: { writeLosses: WriteLossLog; log: Log },
+): Promise<void> {
   using blocks = new QemuBlockStore({ stateDir, log });
   using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
-  await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline.signal)));
+  await Promise.all((await blocks.active()).map(async (id) => {
+    if (await blocks.end(id, deadline.signal) === "flushed") return;
+    const volumes = await new VolumeStore(`${dataDir}/${VOLUMES_DIR}`).list();
+    const copy = volumes.find(({ copy }) => copy?.id === id)?.copy;
+    if (copy !== undefined) await writeLosses.noteForcedUnmount(copy.volumeId);
+  }));
 }
 
 /**

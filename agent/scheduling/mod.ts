@@ -244,13 +244,15 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     entry: options.entry,
     checkMounts: (request) =>
       requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
-    logTag: () =>
-      logTag(options.engine.listLogs(), {
+    diskTags: () => ({
+      ...options.storage.writeLosses.tags,
+      ...logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),
         // Check `apps.names` before calling `apps.adopted`, which is much slower. This callback runs for
         // every retained log whenever the node's state changes.
         isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
       }),
+    }),
     takeovers,
     log,
   }));

@@ -44,6 +44,7 @@ import { ReadDirectories, type ReadDirectoriesOptions } from "./volumes/read_dir
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
 import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
+import { WriteLossLog } from "./volumes/write_loss_log.ts";
 
 export interface LocalStorageOptions {
   fence: Fence;
@@ -56,6 +57,7 @@ export interface LocalStorageOptions {
 export interface LocalStorage extends BackupStorage {
   volumes: NodeVolumes;
   copyFiles: CopyFiles;
+  writeLosses: WriteLossLog;
 }
 
 /**
@@ -82,7 +84,8 @@ export async function openLocalStorage(
   }
   await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes, reclaim });
-  return { volumes, copyFiles, ...await openBackupStorage(config, reclaim) };
+  const writeLosses = await WriteLossLog.open(config, log);
+  return { volumes, copyFiles, writeLosses, ...await openBackupStorage(config, reclaim) };
 }
 
 export interface StorageRecordsOptions {
@@ -252,6 +255,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     records,
     registers,
     files: disk.copyFiles,
+    writeLosses: disk.writeLosses,
     ballast: options.ballast,
     manager,
     volumes,
@@ -291,6 +295,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   // Republish this node's state when a volume's replicated state changes, because each workload's published
   // state says whether its volumes were restored from a backup.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));
+  disk.writeLosses.onChange = () => later.onChange();
   return {
     ...disk,
     ...stored,
@@ -322,6 +327,9 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       stack.adopt(timer, clearInterval);
     },
     beginShutdown: () => mirrors.beginShutdown(),
-    shutDown: () => mirrors.shutDown(),
+    async shutDown() {
+      await mirrors.shutDown();
+      await disk.writeLosses.noteShutdown();
+    },
   };
 }

@@ -11,6 +11,10 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
   const { id, record, givenUp } = workload;
   const hasEndedUnseen = workload.phase === "running" && givenUp?.hasEnded;
   const { phase, reason } = hasEndedUnseen ? { phase: "backing-off", reason: givenUp.reason } : workload;
+  // A reason with a code stays, because other nodes act on it.
+  const isAboutToStart = (phase === "starting" || phase === "backing-off") &&
+    workload.reasonCode === undefined;
+  const wait = isAboutToStart ? workload.volumeWait : undefined;
   return create(WorkloadStateSchema, {
     id,
     sourceRequest: redactRequest(record.request),
@@ -33,7 +37,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     exitCode: record.exitCode,
     exitReason: record.exitReason,
     notice: [workload.diskWarning ?? record.notice, restoreNotice].filter(Boolean).join("; "),
-    reason: reason || (record.exitReason === undefined ? "" : `restarted: ${record.exitReason}`),
+    reason: wait || reason || (record.exitReason === undefined ? "" : `restarted: ${record.exitReason}`),
     reasonCode: hasEndedUnseen ? undefined : workload.reasonCode,
     lastSleep: phase === "sleeping" || phase === "running" ? record.lastSleep : undefined,
     health: workload.health?.status,

@@ -156,6 +156,8 @@ export class Workload {
    * of its process.
    */
   stall?: Stall;
+  /** Progress of the work on a mirrored volume that must end before the workload can start. */
+  volumeWait?: string;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */
   stopping?: Promise<void>;
   /** Lease that keeps the process stopped while another node copies the latest changes of the volumes; absent otherwise. */
@@ -326,6 +328,13 @@ export class Workload {
   setStall(stall: Stall | undefined): void {
     if (this.stall?.reason === stall?.reason) return;
     this.stall = stall;
+    this.version++;
+    this.#changed(this);
+  }
+
+  setVolumeWait(text: string | undefined): void {
+    if (this.volumeWait === text) return;
+    this.volumeWait = text;
     this.version++;
     this.#changed(this);
   }

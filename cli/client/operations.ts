@@ -14,9 +14,9 @@ const MAX_SHOWN = 10;
  * The kinds of volume operations whose progress is shown during a move. The next two constants list those for
  * a backup and for a restore.
  */
-export const MOVING: readonly OperationKind[] = ["move", "catch-up", "backup-copy"];
+export const MOVING: readonly OperationKind[] = ["move", "catch-up", "comparison", "backup-copy"];
 export const BACKING_UP: readonly OperationKind[] = ["backup", "backup-copy"];
-export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "catch-up"];
+export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "catch-up", "comparison"];
 
 /** A filter for volume operations. An operation must match all given fields. */
 export interface Selection {

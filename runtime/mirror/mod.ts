@@ -99,14 +99,19 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   /**
    * Flushes and unmounts a volume, and then stops the daemons of its copy with {@linkcode abort}. Forces the
-   * unmount if the flush makes no progress or `deadline` aborts.
+   * unmount if the flush makes no progress or `deadline` aborts, and then returns "forced".
    */
-  async end(id: string, deadline?: AbortSignal): Promise<void> {
+  async end(id: string, deadline?: AbortSignal): Promise<"flushed" | "forced"> {
     const { primary } = this.#copy(id);
-    await untilAborted(primary.flush().then(() => primary.unmount()), deadline).catch((error) =>
-      this.#options.log.error(`a volume ${FORCED_UNMOUNT}`, { copy: id, reason: reasonOf(error) })
-    );
-    await this.abort(id);
+    try {
+      await untilAborted(primary.flush().then(() => primary.unmount()), deadline);
+      return "flushed";
+    } catch (error) {
+      this.#options.log.error(`a volume ${FORCED_UNMOUNT}`, { copy: id, reason: reasonOf(error) });
+      return "forced";
+    } finally {
+      await this.abort(id);
+    }
   }
 
   [Symbol.dispose](): void {

@@ -79,7 +79,10 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
         core.list().filter(({ isLive, workload }) => isLive && workload.health === "healthy").length === 5,
     );
     const text = await cli("check", 2);
-    assert.match(text, /^CRITICAL: Node n\d is down.* All 5 services are running\.\nNo data was lost/);
+    assert.match(
+      text,
+      /^CRITICAL: Node n\d is down.* All 5 services are running\.\nNo synced write was lost/,
+    );
     assert.equal(text.match(/^Critical: /gm)!.length, 1, text);
     await assertScreens("check", "apps", "apps blog", "volume list");
     const sent = await until(

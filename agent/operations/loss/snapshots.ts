@@ -135,7 +135,9 @@ export class Snapshots {
       nodes,
       workloads,
       volumes,
-      discarded: registers.filter(({ discardedAtMs }) => discardedAtMs !== undefined),
+      discarded: registers.flatMap(({ name, holder, givenUpAtMs, discardedAtMs = givenUpAtMs }) =>
+        holder === "" && discardedAtMs !== undefined ? { name, discardedAtMs } : []
+      ),
       offsite,
     };
   }

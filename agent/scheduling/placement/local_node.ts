@@ -53,8 +53,8 @@ export interface LocalNodeOptions {
   takeovers: Pick<Takeovers, "failOver">;
   apps: Adopters;
   entry: Pick<Ingress, "tags" | "handOver">;
-  /** Returns the state tag that advertises which applications and workloads this node has logs of. */
-  logTag: () => Record<string, string>;
+  /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
+  diskTags: () => Record<string, string>;
   /** Digests of this node's own settings, which are published in its state. See `NodeSettings.ownDigests`. */
   settingDigests: Readonly<Record<string, string>>;
 }
@@ -433,7 +433,7 @@ export class LocalNode {
       tags: {
         ...config.tags,
         ...this.#options.entry.tags,
-        ...this.#options.logTag(),
+        ...this.#options.diskTags(),
         [TAG.featureLevel]: String(FEATURE_LEVEL),
         ...(settings !== "" && { [TAG.settings]: settings }),
         ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }),

@@ -70,8 +70,8 @@ export interface PlacementOptions {
   receiver: LocalNodeOptions["receiver"];
   entry: Ingress;
   checkMounts: PlacerOptions["checkMounts"];
-  /** Returns the state tag that advertises which applications and workloads this node has logs of. */
-  logTag: () => Record<string, string>;
+  /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
+  diskTags: () => Record<string, string>;
   takeovers: Pick<Takeovers, "failOver">;
   discovery: EvictionsOptions["discovery"];
   log: Log;
@@ -119,7 +119,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     takeovers,
     apps,
     entry: options.entry,
-    logTag: options.logTag,
+    diskTags: options.diskTags,
     settingDigests: settings.ownDigests,
   });
   settings.listen(() => local.urlsChanged());

@@ -7,6 +7,7 @@ import type { ServiceDependencies, VolumeWriters } from "../../spec/service_grou
 import type { VolumeOperations } from "../volumes/operations.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeCopies } from "../volumes/volume_copies.ts";
+import type { WriteLossLog } from "../volumes/write_loss_log.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
@@ -25,6 +26,7 @@ export interface MirrorContext {
   operations: VolumeOperations;
   registers: Registers;
   files: CopyFiles;
+  writeLosses: Pick<WriteLossLog, "noteFailure" | "noteForcedUnmount">;
   ballast: Pick<Ballast, "isFull">;
   nodes: CopyNodes;
   eligible: EligibleNodes;

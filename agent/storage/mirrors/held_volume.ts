@@ -168,8 +168,9 @@ export class HeldVolume {
     const { mount, repairs } = this;
     const unmounted = hasImage(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
     const { filling, fetching } = mount;
+    const awaited = filling?.mirror.isInSync ? "a comparison with its copy" : "its copy";
     const waiting = filling
-      ? `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`
+      ? `it waits for ${awaited} on node "${filling.mirror.nodeName}", which min_copies requires`
       : fetching?.status;
     const oldMount = this.#hasOldMount ? OLD_MOUNT_WARNING : undefined;
     const warnings = [repairs.problem, this.#tasks.upkeep.failure, this.#tasks.compare.failure, oldMount];
@@ -224,7 +225,7 @@ export class HeldVolume {
       this.#context.note(
         `volume "${mount.name}" ${FORCED_UNMOUNT}, because its node shuts down: ${reasonOf(error)}`,
       );
-      return await mount.abort();
+      return await mount.force();
     }
     await mount.close().catch(async (error) => {
       await mount.abort();
@@ -458,7 +459,7 @@ export class HeldVolume {
         ...manager.usersOf(name).map(({ id }) =>
           manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })
         ),
-        this.mount.abort(),
+        this.mount.force(),
       ]);
       await meanwhile?.();
     } finally {

@@ -7,6 +7,7 @@ import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { takesPart } from "./departure.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
+import { MountWaits } from "./mount_waits.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Supervises the volumes that have mirror settings and whose primary copy is on this node. */
@@ -14,6 +15,7 @@ export class HeldVolumes implements AsyncDisposable {
   /** Whether this machine is shutting down, and so will unmount all volumes once their workloads have stopped. */
   isShuttingDown = false;
   readonly #context: MirrorContext;
+  readonly #waits: MountWaits;
   /**
    * The supervised volumes, by name. A volume that another node has taken over stays here until it is
    * unmounted.
@@ -32,6 +34,7 @@ export class HeldVolumes implements AsyncDisposable {
 
   constructor(context: MirrorContext) {
     this.#context = context;
+    this.#waits = new MountWaits(context);
   }
 
   list(): HeldVolume[] {
@@ -53,7 +56,7 @@ export class HeldVolumes implements AsyncDisposable {
     if (known !== undefined) this.#forget(known);
     const volume = new HeldVolume(this.#context, value);
     this.#volumes.set(name, volume);
-    this.#ticks ??= everyTick(TICK_MS, () => this.#volumes.forEach((each) => each.tick()));
+    this.#ticks ??= everyTick(TICK_MS, () => this.#tick());
     return volume;
   }
 
@@ -104,7 +107,7 @@ export class HeldVolumes implements AsyncDisposable {
         if (known.mount.isOpen) {
           note(`volume "${name}" ${FORCED_UNMOUNT}, because another node has taken it over`);
         }
-        await known.mount.abort();
+        await known.mount.force();
         this.#forget(known);
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
       const directory = new VolumeDirectory(name, this.#context);
@@ -131,8 +134,8 @@ export class HeldVolumes implements AsyncDisposable {
     const volumes = [...this.#volumes.values()].filter(({ mount }) => takesPart(mount.value, nodeId));
     const needs = await Promise.all(volumes.map(async (volume) => {
       const isMounted = await volume.mount.isMounted();
-      if (this.#releases.values().some((each) => each.volume === volume)) return true;
-      if (!isMounted || !volume.isHeld) return false;
+      const isBusy = this.#releases.values().some((each) => each.volume === volume);
+      if (!isMounted || !volume.isHeld || isBusy) return false;
       // If this machine shuts down too, keep all copies in sync until the unmount. Any of them can then serve
       // after the boot, without a comparison.
       if (this.isShuttingDown) return true;
@@ -140,7 +143,9 @@ export class HeldVolumes implements AsyncDisposable {
       if (mirror !== undefined) void this.#release(volume, () => volume.dismiss(mirror));
       return mirror !== undefined;
     }));
-    return needs.includes(true);
+    // A volume leaves `#volumes` as soon as its unmount begins, which still needs the mirrors and the voters.
+    return needs.includes(true) ||
+      this.#releases.values().some(({ volume }) => takesPart(volume.mount.value, nodeId));
   }
 
   /**
@@ -159,6 +164,11 @@ export class HeldVolumes implements AsyncDisposable {
     this.#isClosed = true;
     this.#ticks?.[Symbol.dispose]();
     await Promise.all([...this.#ending, ...this.#volumes.values().map((volume) => volume.end())]);
+  }
+
+  #tick(): void {
+    for (const volume of this.#volumes.values()) volume.tick();
+    this.#waits.update(Array.from(this.#volumes.values(), ({ mount }) => mount));
   }
 
   async #release(volume: HeldVolume, work: () => Promise<void>): Promise<void> {

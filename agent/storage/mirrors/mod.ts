@@ -65,7 +65,7 @@ export function openCopyFiles(
 
 export interface MirrorsOptions
   extends
-    Pick<MirrorContext, "nodeId" | "registers" | "files" | "ballast" | "manager" | "log">,
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "writeLosses" | "ballast" | "manager" | "log">,
     Pick<CopyNodesOptions, "network" | "enrolled"> {
   config: AgentConfig;
   cluster: Cluster;
@@ -201,6 +201,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     operations: volumes.operations,
     registers,
     files,
+    writeLosses: options.writeLosses,
     ballast: options.ballast,
     nodes: new CopyNodes({ core, membership, network, enrolled }),
     eligible: new EligibleNodes({ eligibility: options.eligibility, signal, log }),

@@ -299,6 +299,13 @@ export class VolumeMount {
     });
   }
 
+  /** Like {@linkcode abort}, for a volume whose data is still needed. Records that it may have lost writes. */
+  async force(): Promise<void> {
+    // Do not wait for the record, because this node's disk may hang.
+    if (await this.isMounted()) void this.#context.writeLosses.noteForcedUnmount(this.#first.id);
+    await this.abort();
+  }
+
   /**
    * Checks that the volume's writes reach its mirrors, and drops the mirrors that have failed. Returns the
    * replication state that it found, or undefined if the volume is not mounted.
@@ -551,6 +558,7 @@ export class VolumeMount {
     const minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
     if (await this.#hasUnrecordedError()) await this.#recordError();
+    if (await this.#wasInterrupted()) void this.#context.writeLosses.noteFailure();
     // Find the nodes whose network links lose packets, and avoid their mirrors in the first attempt to mount.
     // A mirror that is needed for `min_copies` cannot be dropped later, so a bad link to it would block the
     // volume's writes.
@@ -571,6 +579,12 @@ export class VolumeMount {
     });
     this.#refused = undefined;
     if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
+  }
+
+  /** Returns whether the volume's latest mount, on any node, has ended without a clean unmount. */
+  async #wasInterrupted(): Promise<boolean> {
+    const mountId = this.value.mirroring!.lineage?.mountId;
+    return Boolean(mountId) && (await this.copy.mirror.inspect()).stamp?.mountId === mountId;
   }
 
   /**
@@ -640,11 +654,13 @@ export class VolumeMount {
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value);
     const canceled = new AbortController();
-    using operation = this.#context.operations.begin(this.name, { kind: "catch-up", node: mirror.nodeName });
+    const kind = mirror.isInSync ? "comparison" : "catch-up";
+    using operation = this.#context.operations.begin(this.name, { kind, node: mirror.nodeName });
     const filling = this.filling = { mirror, ratio: 0, canceled };
     using scope = new AbortScope([this.#context.signal, canceled.signal]);
     try {
       const { allocatedBytes: dataBytes } = await this.copy.usage();
+      operation.report({ doneBytes: 0, totalBytes: dataBytes });
       await callPeer(
         this.peer(mirror),
         (signal) => this.#context.nodes.requireSpace(mirror, { dataBytes, signal }),

@@ -247,7 +247,8 @@ export class Registers {
     const { records, hasBackups, log } = this.#options;
     const value = records.get(id);
     if (value === undefined) return;
-    const isNeeded = value.holder !== "" || value.hasOldCopies || hasBackups(id);
+    const isNeeded = value.holder !== "" || value.hasOldCopies || value.givenUpAtMs !== undefined ||
+      hasBackups(id);
     await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
       log.error("cannot announce a volume's state to the cluster", {
         volume: value.name,

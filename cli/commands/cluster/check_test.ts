@@ -1,4 +1,11 @@
 import assert from "node:assert/strict";
+import { TAG } from "../../../agent/cluster/state/core/tags.ts";
+import { LOSS_REPORTED_MS } from "../../../agent/operations/loss/core/backup_damage.ts";
+import {
+  encodeLosses,
+  NO_LOSSES,
+  type WriteLosses,
+} from "../../../agent/storage/volumes/core/write_losses.ts";
 import { create } from "@bufbuild/protobuf";
 import type { ListedInstance } from "../../../agent/cluster/state/core/reads.ts";
 import { ClusterCheck, type ClusterCheckOptions } from "../../../agent/operations/loss/cluster_check.ts";
@@ -155,7 +162,7 @@ Deno.test("check reports a dead node as one problem after the failover", async (
   site.failOver();
   await assertPrints(site, 2, [
     "CRITICAL: Node n1 is down. All 4 services are running.",
-    "No data was lost: every write that was synced to disk is on a running node.",
+    "No synced write was lost. Writes that were not yet synced when a node failed may be missing.",
     "The last backup is 9 minutes old.",
     "",
     "Critical: Node n1 is down.",
@@ -175,7 +182,7 @@ Deno.test("check says that a failover in progress needs no help", async () => {
   site.set(["n1"], { life: "unreachable" });
   await assertPrints(site, 2, [
     "CRITICAL: Node n1 is down. 0 of 4 services are running. shop/db, shop/web, wiki/db and 1 more are failing over to other nodes.",
-    "No data was lost: every write that was synced to disk is on a running node.",
+    "No synced write was lost. Writes that were not yet synced when a node failed may be missing.",
     "The last backup is 9 minutes old.",
     "",
     "Critical: Node n1 is down: 4 services are failing over; it was the primary node of the volumes shop_data, wiki_data.",
@@ -273,9 +280,33 @@ Deno.test("check does not claim that no data was lost unless it knows", async ()
     site.discarded.push({ name: "notes", discardedAtMs: NOW_MS - 5 * MINUTE_MS });
   assert.deepEqual(await dataAfter(discard), {
     state: "lost",
-    text:
-      "Data was lost: notes had no other copy and no backup when its node was declared lost, 5 minutes ago.",
+    text: "Data was lost: notes was discarded 5 minutes ago, because no node had its data any more.",
   });
+});
+
+Deno.test("check reports crashes and forced unmounts for a week", async () => {
+  const dataWith = async (nodeId: string, losses: Partial<WriteLosses>) => {
+    const site = new Site();
+    site.set([nodeId], { tags: { [TAG.writeLosses]: encodeLosses({ ...NO_LOSSES, ...losses }) } });
+    return JSON.parse((await site.check("--json")).out).answers.data;
+  };
+  const failedAtMs = NOW_MS - 5 * MINUTE_MS;
+  const longAgoMs = NOW_MS - LOSS_REPORTED_MS;
+  assert.deepEqual(await dataWith("n1", { failedAtMs }), {
+    state: "intact",
+    text: "No synced write was lost. Writes that were not yet synced when a node failed may be missing.",
+  });
+  assert.deepEqual(await dataWith("n3", { failedAtMs, forced: new Map([["shop_data", failedAtMs]]) }), {
+    state: "unknown",
+    text: "It is not known whether data was lost: shop_data was unmounted by force 5 minutes ago, " +
+      "and may lack the writes that were not synced by then.",
+  });
+  const intact = { state: "intact", text: "No data was lost." };
+  assert.deepEqual(await dataWith("n3", { failedAtMs }), intact, "n3 has no copy");
+  assert.deepEqual(
+    await dataWith("n1", { failedAtMs: longAgoMs, forced: new Map([["shop_data", longAgoMs]]) }),
+    intact,
+  );
 });
 
 Deno.test("a former member and a volume that was set aside do not change the exit code", async () => {

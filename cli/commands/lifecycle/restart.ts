@@ -1,6 +1,7 @@
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { showProgress } from "../../client/operations.ts";
 import type { Io } from "../../io.ts";
 import type { ConsentOptions } from "../../options/mod.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
@@ -31,6 +32,7 @@ export async function restart(
     }
   }
   const timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
+  await using _progress = showMountProgress(targets);
   return await perform(targets, {
     done: "Restarted",
     onServices: ({ application, services: [service, ...furtherServices] }, call) =>
@@ -39,6 +41,12 @@ export async function restart(
       await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs });
     },
   });
+}
+
+/** Shows the work on the targets' mirrored volumes for which a start may have to wait. */
+function showMountProgress({ api, io, selections, ids }: Targets): AsyncDisposable {
+  const application = [...selections.map((each) => each.application), ...ids.map((id) => id.split("/")[0])];
+  return showProgress(api, { io, application, kinds: ["comparison", "catch-up"] });
 }
 
 /** Returns the service of each replica that was named individually on the command line. */
@@ -58,6 +66,7 @@ async function servicesOfReplicas({ ids, api }: Targets): Promise<Selection[]> {
 export async function start(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "start", options, io });
   const { api } = targets;
+  await using _progress = showMountProgress(targets);
   return await perform(targets, {
     done: "Started",
     onServices: (selection, call) => api.client(AppService).start({ ...selection, reruns: true }, call),

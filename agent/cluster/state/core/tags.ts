@@ -44,6 +44,11 @@ export const TAG = {
    */
   logs: "hc.logs",
   /**
+   * The failures in which the node may have lost writes that were not synced; see
+   * `agent/storage/volumes/core/write_losses.ts`. Published only in the node's signed state.
+   */
+  writeLosses: "hc.losses",
+  /**
    * The node's fault conditions, separated by commas; absent if there are none. Published only in the node's
    * signed state.
    */

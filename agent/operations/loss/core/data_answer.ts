@@ -1,7 +1,10 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
+import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import { decodeLosses } from "../../../storage/volumes/core/write_losses.ts";
 import type { Answer, AnswerInput } from "./answer_input.ts";
 import { LOSS_REPORTED_MS } from "./backup_damage.ts";
 import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
@@ -41,6 +44,7 @@ export function dataAnswer({ snapshot, findings = [] }: AnswerInput): Answer<Dat
     ...discardedVolumes(snapshot),
     ...current.flatMap((volume) => doubtAbout(volume, { snapshot, missing }) ?? []),
     ...unreachablePaths(snapshot),
+    ...forcedUnmounts(current, snapshot),
   ];
   const sentences = VERDICTS.flatMap(([state, verdict]) => {
     const alike = Map.groupBy(doubts.filter((each) => each.state === state), ({ text }) => text(""));
@@ -55,18 +59,49 @@ export function dataAnswer({ snapshot, findings = [] }: AnswerInput): Answer<Dat
   if (sentences.length > 0) {
     return { state: sentences[0].state, text: sentences.map(({ text }) => text).join(" ") };
   }
-  const { headcount, nodes, volumes } = snapshot;
+  const { headcount, volumes } = snapshot;
   if (volumes.length > 0 && !isMajority(headcount)) {
     const reach = `this node reaches only ${headcount.alive} of ${headcount.known} nodes`;
     return { state: "unknown", text: `It is not known whether data was lost: ${reach}.` };
   }
-  // If a node has failed, the answer must be weaker: it promises only that the writes that were synced to
-  // disk have survived. Writes that were still in that node's memory are gone, as after any power cut.
-  const hasFailure = volumes.length > 0 && nodes.values().some(({ life }) => life === "unreachable");
-  const text = hasFailure
-    ? "No data was lost: every write that was synced to disk is on a running node."
+  const text = hasSeenFailure(current, snapshot)
+    ? "No synced write was lost. Writes that were not yet synced when a node failed may be missing."
     : "No data was lost.";
   return { state: "intact", text };
+}
+
+/**
+ * Returns whether a node is down, or has recently failed while it had some of the data. Writes that were
+ * still in that node's memory are gone, as after any power cut.
+ */
+function hasSeenFailure(volumes: readonly VolumeInfo[], { nodes, workloads, nowMs }: Snapshot): boolean {
+  return nodes.values().some(({ id, life, tags }) => {
+    if (life === "unreachable") return volumes.length > 0;
+    const { failedAtMs } = decodeLosses(tags[TAG.writeLosses]);
+    if (failedAtMs === 0 || nowMs - failedAtMs >= LOSS_REPORTED_MS) return false;
+    const hadVolume = volumes.some(({ register }) =>
+      register.createdAtMs <= failedAtMs &&
+      (register.holder === id || copiesOf(register).some(({ nodeId }) => nodeId === id))
+    );
+    return hadVolume ||
+      workloads.some(({ request, directoryNodeId }) =>
+        directoryNodeId === id && writtenDirectories(request).length > 0
+      );
+  });
+}
+
+function forcedUnmounts(volumes: readonly VolumeInfo[], { nodes, nowMs }: Snapshot): Doubt[] {
+  const losses = Array.from(nodes.values(), ({ tags }) => decodeLosses(tags[TAG.writeLosses]))
+    .filter(({ forced }) => forced.size > 0);
+  return volumes.flatMap(({ register: { id, name } }): Doubt | [] => {
+    const ageMs = Math.min(...losses.map(({ forced }) => nowMs - (forced.get(id) ?? -Infinity)));
+    if (ageMs >= LOSS_REPORTED_MS) return [];
+    const text = (names: string) =>
+      `${names} was unmounted by force ${
+        ageText(ageMs)
+      } ago, and may lack the writes that were not synced by then`;
+    return { state: "unknown", name, text };
+  });
 }
 
 function doubtAbout(
@@ -114,8 +149,7 @@ function discardedVolumes({ discarded = [], nowMs }: Snapshot): Doubt[] {
     .map(({ name, ageMs }) => ({
       state: "lost",
       name,
-      text: (names) =>
-        `${names} had no other copy and no backup when its node was declared lost, ${ageText(ageMs)} ago`,
+      text: (names) => `${names} was discarded ${ageText(ageMs)} ago, because no node had its data any more`,
     }));
 }
 

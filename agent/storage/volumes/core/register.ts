@@ -114,6 +114,11 @@ export interface Register {
    * affects reports, so version 0.4.0 may drop it.
    */
   discardedAtMs?: number;
+  /**
+   * When `volume remove --lost` removed the volume because its data was missing, in milliseconds since 1970.
+   * This only affects reports, so version 0.5.0 may drop it.
+   */
+  givenUpAtMs?: number;
 }
 
 /** The settings and copies of a volume that is, was, or is about to be mirrored. */
