@@ -3,9 +3,15 @@ import { type HostMount, managedMounts, mountsAt, readMountTable } from "./mount
 import { isWithin } from "./names.ts";
 
 /**
- * Remembers the mount point of the file system on which each host path was when root deployed it. This
- * detects an unmounted disk even while the service is not running. The service would otherwise start on the
- * directory beneath the mount point.
+ * Maps host paths to the mount point of the file system that has their files. An entry also applies to the
+ * paths below its own, unless these have an entry too.
+ */
+type MountPoints = Record<string, string>;
+
+/**
+ * Remembers on which file systems the host paths of workloads are. This detects an unmounted disk even while
+ * no workload is running. A workload would otherwise start on the directory beneath the mount point, which is
+ * empty or has old files.
  */
 export class SourceDisks {
   readonly #file: string;
@@ -14,38 +20,97 @@ export class SourceDisks {
     this.#file = `${dataDir}/source-disks.json`;
   }
 
-  /** Durably stores the current mount point of each path. The paths must contain no symbolic links. */
-  async record(paths: readonly string[], table: HostMount[] = readMountTable()): Promise<void> {
-    if (paths.length === 0) return;
-    using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
-    await lock.lock(true);
-    const mountPoints = await this.#read();
-    const before = JSON.stringify(mountPoints);
-    const managed = managedMounts(table);
-    for (const path of paths) {
-      const mountPoint = mountsAt(path, table)[0]?.path ?? "/";
-      // Record the mount point of each path's disk, to detect later that the disk is not mounted. Skip paths
-      // on the root file system, which is always mounted, and paths in managed directories, which the agent
-      // itself mounts and unmounts.
-      if (mountPoint === "/" || managed.some((each) => isWithin(path, each.path))) delete mountPoints[path];
-      else mountPoints[path] = mountPoint;
-    }
-    const text = JSON.stringify(mountPoints);
-    if (text !== before) await writeAtomically(this.#file, text);
+  /**
+   * Durably stores that each path belongs on its current file system, even if its former one is not mounted.
+   * Only root may decide that. The paths must contain no symbolic links.
+   */
+  record(paths: readonly string[], table: HostMount[] = readMountTable()): Promise<void> {
+    return this.#update((mountPoints) => {
+      for (const path of paths) mountPoints[path] = mountPointOf(path, table);
+    });
   }
 
   /**
-   * Detects that the disk of a host path is not mounted. Returns the mount point that was recorded for the
-   * path if nothing is mounted there now, and otherwise undefined.
+   * Durably stores the current file system of paths that a workload mounts. Never replaces a file system that
+   * is not mounted.
    */
-  async unmountedAt(path: string): Promise<string | undefined> {
-    const mountPoint: string | undefined = (await this.#read())[path];
-    if (mountPoint === undefined) return undefined;
-    return readMountTable().some((mount) => mount.path === mountPoint) ? undefined : mountPoint;
+  async observe(paths: readonly string[], table: HostMount[] = readMountTable()): Promise<void> {
+    for (const path of paths) {
+      const mountPoint = mountPointOf(await Deno.realPath(path).catch(() => path), table); // a missing path has no link
+      if (mountPoint === "/") continue;
+      await this.#update((mountPoints) => {
+        const key = keyOf(path, mountPoints);
+        const known = mountPoints[key] ?? "/";
+        if (known === mountPoint || !isMounted(known, table)) return;
+        // Prefer one entry for the whole file system, so that the file does not grow with each new path.
+        const widest = isWithin(path, mountPoint) ? mountPoint : path;
+        mountPoints[isWithin(key, widest) ? key : widest] = mountPoint;
+      });
+    }
   }
 
-  /** Reads the file that maps each host path to the mount point of the file system on which the path was. */
-  async #read(): Promise<Record<string, string>> {
+  /** Returns the mount point of a path's file system if nothing is mounted there now, and otherwise undefined. */
+  async unmountedAt(path: string, table?: HostMount[]): Promise<string | undefined> {
+    const mountPoints = await this.#read();
+    const mountPoint = mountPoints[keyOf(path, mountPoints)] ?? "/";
+    if (mountPoint === "/") return undefined;
+    table ??= readMountTable();
+    return isMounted(mountPoint, table) || isManaged(path, table) ? undefined : mountPoint;
+  }
+
+  /**
+   * Stops waiting for the unmounted file systems of `path` and of all paths below it. Returns their mount
+   * points.
+   */
+  async forget(path: string, table: HostMount[] = readMountTable()): Promise<string[]> {
+    const forgotten = new Set<string>();
+    await this.#update((mountPoints) => {
+      for (const each of [path, ...Object.keys(mountPoints).filter((key) => isWithin(key, path))]) {
+        const mountPoint = mountPoints[keyOf(each, mountPoints)] ?? "/";
+        if (isMounted(mountPoint, table)) continue;
+        forgotten.add(mountPoint);
+        mountPoints[each] = mountPointOf(each, table);
+      }
+    });
+    return [...forgotten];
+  }
+
+  /** Applies `change`, and stores the result if it differs. Takes the lock only in that case. */
+  async #update(change: (mountPoints: MountPoints) => void): Promise<void> {
+    const changedText = async () => {
+      const mountPoints = await this.#read();
+      const before = JSON.stringify(mountPoints);
+      change(mountPoints);
+      const after = JSON.stringify(mountPoints);
+      return after === before ? undefined : after;
+    };
+    if (await changedText() === undefined) return;
+    using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
+    await lock.lock(true);
+    const text = await changedText();
+    if (text !== undefined) await writeAtomically(this.#file, text);
+  }
+
+  async #read(): Promise<MountPoints> {
     return JSON.parse(await readIfExists(this.#file) ?? "{}");
   }
+}
+
+/** Returns the key of the entry that applies to a path, or "/" if there is none. */
+function keyOf(path: string, mountPoints: MountPoints): string {
+  return Object.keys(mountPoints).filter((key) => isWithin(path, key))
+    .reduce((a, b) => b.length > a.length ? b : a, "/");
+}
+
+/** Returns the mount point of a path's file system, or "/" in a managed directory, which the agent mounts itself. */
+function mountPointOf(path: string, table: HostMount[]): string {
+  return isManaged(path, table) ? "/" : mountsAt(path, table)[0]?.path ?? "/";
+}
+
+function isManaged(path: string, table: HostMount[]): boolean {
+  return managedMounts(table).some((managed) => isWithin(path, managed.path));
+}
+
+function isMounted(mountPoint: string, table: readonly HostMount[]): boolean {
+  return mountPoint === "/" || table.some(({ path }) => path === mountPoint);
 }

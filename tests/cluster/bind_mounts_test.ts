@@ -170,6 +170,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
 
   await step("a stopped service does not start beneath an unmounted disk", async () => {
     await cli("stop db");
+    Deno.writeTextFileSync(`${dir}/shop/db/old-rows`, "from before the disk");
     const table = parseMountTable(`2 1 8:17 / ${dir}/shop/db rw - ext4 /dev/sdb1 rw`);
     await new SourceDisks(home.dataDir).record([`${dir}/shop/db`], table);
     assert.match(await cli("up --yes", { code: 2 }), /^! ~\/shop\/db was on a file system at ~\/shop\/db;/m);
@@ -182,6 +183,16 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     assert.equal(code, 0, err);
     await until("it runs", () => instances("shop-db")[0].workload.status === "running");
     await cli("up");
+  });
+
+  await step("a waiting service starts once root says that its files have left the disk", async () => {
+    await cli("stop db");
+    const table = parseMountTable(`2 1 8:17 / ${dir}/shop/db rw - ext4 /dev/sdb1 rw`);
+    await new SourceDisks(home.dataDir).observe([`${dir}/shop/db`], table);
+    assert.match(await cli("start db", { code: 1 }), /on n1: hypercore node forget-disk '~\/shop\/db'/);
+    assert.match(await cli("node forget-disk db"), /no longer wait for a file system at ~\/shop\/db\./);
+    await cli("start db");
+    assert.match(await cli("node forget-disk db", { code: 1 }), /waits for no unmounted file system/);
   });
 
   await step("run mounts a relative path beside the service's volume", async () => {

@@ -1,22 +1,32 @@
+import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isEmptyDirectory } from "../../../runtime/lib/files.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { shellWord } from "../../../runtime/lib/text.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { isPublicPath } from "../../../runtime/volumes/names.ts";
+import { isPublicPath, isSystemPath } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 
+interface DiskOptions {
+  sourceDisks: SourceDisks;
+  nodeName: string;
+  log: Log;
+}
+
 /**
- * Throws `unavailable` if a mount's source is missing and only the user may create it. A disk may be mounted
- * late, or a directory may be renamed briefly, and a database must not start with empty data then. The empty
- * mount point of an unmounted disk counts as missing too.
+ * Throws `unavailable` if the disk of a mount's source is not mounted, or if the source is missing and only
+ * the user may create it. A disk may be mounted late, or a directory may be renamed briefly, and a database
+ * must not start with empty or old data then.
  */
 export async function requirePaths(
   mounts: readonly ContainerMount[],
-  { store, sourceDisks }: { store: Pick<VolumeStore, "dataPath">; sourceDisks: SourceDisks },
+  options: DiskOptions & { store: Pick<VolumeStore, "dataPath"> },
 ): Promise<void> {
+  const { store } = options;
+  for (const path of hostPathsOf(mounts)) await requireDisk(path, options);
+  await observeDisks(mounts, options);
   for (const mount of mounts) {
     if (mount.type === "bind" && !mount.createsSource && !isPublicPath(mount.source)) {
-      await requireDisk(mount.source, sourceDisks);
       if (await isMissing(mount.source)) throw absence(mount.source);
     } else if (mount.type === "volume" && mount.awaitsSubpath && mount.subpath) {
       const root = store.dataPath(mount.name);
@@ -29,18 +39,34 @@ export async function requirePaths(
   }
 }
 
-/**
- * Throws `unavailable` if a path is an empty directory on a disk that is not mounted. A directory with files
- * is accepted, because the owner may have moved them off the disk.
- */
-async function requireDisk(path: string, disks: SourceDisks): Promise<void> {
-  const mountPoint = await disks.unmountedAt(path);
-  if (mountPoint === undefined || !await isEmptyDirectory(path)) return;
+/** Remembers on which disks the sources of these mounts are, so that later starts wait for them. Never throws. */
+export async function observeDisks(
+  mounts: readonly ContainerMount[],
+  { sourceDisks, log }: Omit<DiskOptions, "nodeName">,
+): Promise<void> {
+  const paths = hostPathsOf(mounts);
+  if (paths.length === 0) return;
+  await sourceDisks.observe(paths).catch((error) =>
+    log.warn("cannot record on which disks the mounted paths are", { reason: reasonOf(error) })
+  );
+}
+
+async function requireDisk(path: string, { sourceDisks, nodeName }: DiskOptions): Promise<void> {
+  const mountPoint = await sourceDisks.unmountedAt(path);
+  if (mountPoint === undefined) return;
+  const shown = path.slice(0, 256);
   throw new RuntimeError(
     "unavailable",
-    `Cannot mount "${path.slice(0, 256)}": its file system is not mounted at ${mountPoint.slice(0, 256)}; ` +
-      'mount it, or run "hypercore up" to use the empty directory',
+    `Cannot mount "${shown}": its file system is not mounted at ${mountPoint.slice(0, 256)}; mount it, or ` +
+      `if you have moved the files off it, run this as root on ${nodeName}: ` +
+      `hypercore node forget-disk ${shellWord(shown)}`,
   );
+}
+
+/** Returns the distinct sources of the bind mounts that may hold a workload's data. */
+function hostPathsOf(mounts: readonly ContainerMount[]): string[] {
+  const sources = mounts.flatMap((mount) => mount.type === "bind" ? posix.resolve("/", mount.source) : []);
+  return [...new Set(sources)].filter((path) => !isSystemPath(path));
 }
 
 /**

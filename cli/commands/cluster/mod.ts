@@ -372,6 +372,14 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
     });
+  addLocalOptions(node.command("forget-disk")).description(
+    "let workloads start without an unmounted disk of this machine, after you have moved their files off it",
+  )
+    .argument("<path>", "the path that a workload mounts, or the disk's mount point for all paths on it")
+    .action(async (path, options) => {
+      const { forgetDisk } = await import("./node_forget_disk.ts");
+      finish(await forgetDisk(path, options, io));
+    });
   clientCommand(node, "remove")
     .description(
       "remove a healthy node from the cluster, after moving its workloads and data to the other nodes",

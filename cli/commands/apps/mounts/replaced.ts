@@ -119,15 +119,14 @@ export function requireMounted(
 }
 
 /**
- * Asks for confirmation, even with `--yes`, if one of the application's paths used to be on a file system
+ * Asks for confirmation, even with `--yes`, if one of the deployed paths used to be on a file system
  * that is no longer mounted. Throws if the user declines or cannot be asked; see {@linkcode
  * confirmDespiteYes}.
  */
 export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
-  const { known, options, action, io } = mounting;
+  const { options, action, io } = mounting;
   const lines = [];
   for (const path of deployedPaths(rows, mounting)) {
-    if (!known.folders?.rootMounts.some(({ mount }) => mount!.source === path)) continue;
     const mountPoint = await rootAccess(mounting)?.sourceDisks.unmountedAt(path);
     if (mountPoint === undefined) continue;
     lines.push(
@@ -137,7 +136,7 @@ export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: 
   if (lines.length === 0) return;
   await confirmDespiteYes(formatLines(lines), {
     reason: "a file system was unmounted",
-    advice: "mount it again, or repeat this command in a terminal to use the directory beneath",
+    advice: 'mount it again; if you have moved the files off it, run "hypercore node forget-disk PATH" first',
     isDryRun: options.dryRun,
     action,
     io,

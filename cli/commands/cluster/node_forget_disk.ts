@@ -1,0 +1,36 @@
+import { resolve } from "node:path";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printDone } from "../../output/done.ts";
+import { printable } from "../../output/mod.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
+
+/**
+ * Runs `hypercore node forget-disk PATH`, with which root declares that the files at a path are no longer on
+ * the file system for which workloads wait.
+ */
+export async function forgetDisk(given: string, options: ClientOptions, io: Io): Promise<number> {
+  const path = resolve(io.cwd(), given);
+  const refuse = (reason: string, cause?: unknown) =>
+    new CommandError(printable(`Cannot forget the disk of "${path}": ${reason}`, Infinity), undefined, {
+      cause,
+    });
+  if (!isRootOnNode({ options, io })) {
+    throw refuse("run the command as root on the node itself, while its agent runs");
+  }
+  const mountPoints = await checkDataFormat(options.dataDir)
+    .then(() => new SourceDisks(options.dataDir).forget(path))
+    .catch((error) => Promise.reject(refuse(reasonOf(error), error)));
+  if (mountPoints.length === 0) throw refuse("this node waits for no unmounted file system there");
+  await printDone(
+    `Workloads now get the files that are at ${path}, and no longer wait for a file system at ${
+      mountPoints.join(", ")
+    }.`,
+    io,
+  );
+  return exitCode.ok;
+}
