@@ -213,7 +213,18 @@ Deno.test("volumes_from gives a service the mounts of others, which start before
   });
   assert.deepEqual(mounts, ["volume shop.last..b /b", "volume shop.first..a /a"]);
   assert.deepEqual([last.template!.mounts[1].readOnly, last.dependsOn[0].service], [true, "middle"]);
+  assert.deepEqual(last.volumesFrom, ["middle", "first"]);
   assert.match(await errorOf("services: {a: {image: x, volumes_from: [a]}}"), /wait for each other/);
+});
+
+Deno.test("a tmpfs volume that services would share is rejected", async () => {
+  for (const mounts of ["volumes: [keys:/keys]", "volumes_from: [a]"]) {
+    assert.match(
+      await errorOf(`services: {a: {image: x, volumes: [keys:/keys]}, b: {image: x, ${mounts}}}
+volumes: {keys: {driver_opts: {type: tmpfs, device: tmpfs}}}`),
+      /a tmpfs volume cannot be shared.*remove driver_opts/,
+    );
+  }
 });
 
 Deno.test("secrets and configs are files with contents of files, variables or the cluster", async () => {

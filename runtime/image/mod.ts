@@ -14,7 +14,7 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
 import { addLabels, hasContent, readContent } from "./content.ts";
 import { removeNamelessIngests } from "./content_files.ts";
-import { checkPlatform, type PullContext, pullImage } from "./pull.ts";
+import { fetchConfig, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { deleteOrphanedLeases, withLease } from "./lease.ts";
 import { loadArchive, type LoadOptions } from "./load.ts";
@@ -231,13 +231,25 @@ export class ImageStore implements AsyncDisposable {
    * throws like {@linkcode ensure}.
    */
   async checkPlatform(text: string, options: { digest?: string; signal: AbortSignal }): Promise<void> {
+    await this.#config(text, options);
+  }
+
+  /** Returns the paths that an image declares with `VOLUME`, without downloading any layer. Throws like {@linkcode ensure}. */
+  async declaredVolumes(text: string, options: { digest?: string; signal: AbortSignal }): Promise<string[]> {
+    return Object.keys((await this.#config(text, options)).config.Volumes ?? {});
+  }
+
+  async #config(text: string, options: { digest?: string; signal: AbortSignal }): Promise<ConfigFile> {
     const reference = parseReference(text);
     const { digest = reference.digest, signal } = options;
     const records = digest === undefined
       ? [await this.#record(reference.name, signal)]
       : await recordsOfVersion(this.#options.client, { repository: repositoryOf(reference), digest, signal });
-    for (const record of records) if (record && await this.#readManifest(record, signal)) return;
-    await checkPlatform(this.#context, { ...reference, digest }, signal);
+    for (const record of records) {
+      const content = record && await this.#readManifest(record, signal);
+      if (content !== undefined) return content.config;
+    }
+    return await fetchConfig(this.#context, { ...reference, digest }, signal);
   }
 
   /**

@@ -10,6 +10,7 @@ import type { Downloads } from "./local_blobs.ts";
 import type { Endpoint } from "./endpoints.ts";
 import { withLease } from "./lease.ts";
 import {
+  type ConfigFile,
   type Descriptor,
   type Document,
   manifestType,
@@ -86,17 +87,17 @@ export function pullImage(
 }
 
 /**
- * Checks that an image has a variant for this platform. Runs the first steps of {@linkcode pullImage} and
+ * Returns the configuration of an image's variant for this platform. Runs the first steps of {@linkcode pullImage} and
  * throws the same errors, but downloads no layers and registers no image.
  */
-export function checkPlatform(
+export function fetchConfig(
   context: PullContext,
   reference: Reference,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<ConfigFile> {
   return withLease(
     context.client,
-    (leaseId) => new Pull(context, { reference, leaseId, signal }).checkPlatform(),
+    (leaseId) => new Pull(context, { reference, leaseId, signal }).fetchConfig(),
     signal,
   );
 }
@@ -160,10 +161,10 @@ class Pull {
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
   }
 
-  async checkPlatform(): Promise<void> {
+  async fetchConfig(): Promise<ConfigFile> {
     const { image } = await this.#resolve();
     const config = await this.#config(image.manifest.parsed.config, { onlyMembers: false });
-    checkConfig(config, { image: image.name, host: this.context.host, selected: image });
+    return checkConfig(config, { image: image.name, host: this.context.host, selected: image });
   }
 
   /**

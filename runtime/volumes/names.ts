@@ -192,6 +192,14 @@ export function kernelDirectory(path: string): string | undefined {
   return RESERVED.find((each) => path === each || path.startsWith(`${each}/`));
 }
 
+/** Returns the distinct paths at which a container gets volumes, given the paths that its image declares with `VOLUME`. */
+export function declaredTargets(declared: readonly string[]): string[] {
+  const targets = new Set(declared.map((path) => posix.resolve("/", path)));
+  // Images with systemd declare /sys/fs/cgroup as a volume, and an empty volume would only hide the kernel's
+  // files.
+  return [...targets].filter((target) => kernelDirectory(target) === undefined);
+}
+
 /**
  * Name of the directory that keeps the original host directories after they were replaced by managed
  * directories.

@@ -39,6 +39,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
   await deploy("wiki", ["wiki_pages", "shop_shared"]);
   await run("down wiki");
   await run("volume remove shop_external");
+  await run("volume import shop_external --node n2", { stdin: "\0".repeat(1_024) });
   await deploy("shop", ["shop_old", "shop_shared"]);
   await deploy("shop", ["shop_db", "pgdata", "shop_external"], ["shop_external"]);
   await run("backup shop");

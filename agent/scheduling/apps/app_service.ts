@@ -297,8 +297,16 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return options.imageUpdates.pull(request, optionsOf(context));
     },
     async backup({ application }, { signal }) {
-      const { folders, warnings, ...restorePoint } = await backups.backUp(application, signal);
-      return { moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) }, folders, warnings };
+      const { folders, unprotectedPaths, warnings, ...restorePoint } = await backups.backUp(
+        application,
+        signal,
+      );
+      return {
+        moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) },
+        folders,
+        unprotectedPaths,
+        warnings,
+      };
     },
     async listBackups({ application, offsite }, { signal }) {
       const { restorePoints, unreachable } = await backups.list(application, { isOffsite: offsite, signal });

@@ -266,6 +266,8 @@ export function openApps(options: AppsOptions): Apps {
     leftVolumes,
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
+    volumes,
+    images,
     imageChoice,
     dataImages,
     nodeId,

@@ -51,6 +51,8 @@ export interface Images {
    * platform. Downloads no layers.
    */
   checkPlatform?(ref: string, options: { digest?: string; signal: AbortSignal }): Promise<void>;
+  /** Returns the paths that an image declares with `VOLUME`. Downloads no layers, and throws like {@linkcode checkPlatform}. */
+  declaredVolumes?(ref: string, options: { digest?: string; signal: AbortSignal }): Promise<string[]>;
   /** Returns the digest that a reference has in its registry. */
   resolve(ref: string, signal?: AbortSignal): Promise<string>;
   list(signal?: AbortSignal): Promise<Image[]>;

@@ -101,7 +101,9 @@ function mountVolume(
   }
   const options = entryOf(definition, "driver_opts");
   const type = entryOf(options, "type");
-  if (type !== undefined && textOf(type) === "tmpfs") return mountMemory(entry, { draft, options: options! });
+  if (type !== undefined && textOf(type) === "tmpfs") {
+    return mountMemory(entry, { draft, owner, options: options! });
+  }
   if (type !== undefined && SHARE_TYPES.includes(textOf(type))) {
     const texts = [...entriesOf(options)].map(([key, value]) => [key, isNull(value) ? "" : textOf(value)]);
     return mountShare(entry, { draft, definition, options: Object.fromEntries(texts) });
@@ -138,18 +140,22 @@ export const INSTEAD_OF_MOUNTING =
   "mount the file system on a node, and give the service its path";
 
 /**
- * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so a volume that is
- * mounted several times is stored on disk instead.
+ * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so a volume that would be
+ * shared is rejected. `owner` is the name of the service that lists the mount.
  */
-function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDraft; options: Value }): void {
-  const { sections, notes, name } = draft.project;
+function mountMemory(
+  entry: VolumeEntry,
+  { draft, owner, options }: { draft: ServiceDraft; owner: string; options: Value },
+): void {
+  const { sections, notes } = draft.project;
   const entries = sections.flatMap((section) => itemsOf(entryOf(section, "volumes"))).map(volumeEntry);
-  if (entries.filter(({ type, source }) => type === "volume" && source === entry.source).length > 1) {
-    notes.warning(
+  const mounts = entries.filter(({ type, source }) => type === "volume" && source === entry.source);
+  if (mounts.length > 1 || owner !== draft.service.name) {
+    throw invalid(
       options,
-      "they have no effect: a volume that is mounted several times is on the node's disk",
+      "a tmpfs volume cannot be shared, and this one is mounted several times; " +
+        "remove driver_opts to share it on the node's disk, or give each service its own tmpfs",
     );
-    return addMount(draft, entry, { type: "volume", source: `${name}_${entry.source}`, ...entry.volume });
   }
   const given = entryOf(options, "o");
   const parse = (text: string) => parseTmpfs(`${entry.target}:exec,${text}`);

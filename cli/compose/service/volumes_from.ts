@@ -62,10 +62,8 @@ export function inheritVolumes(
   for (const [target, { entry, owner }] of inheritedBy(section)) {
     if (!own.has(target)) mountEntry(entry, { draft, owner });
   }
-  project.notes.warning(
-    value,
-    "a path that only the image declares (VOLUME) is not shared; list it in the other service's volumes",
-  );
+  // Only the agent knows which volumes the images of these services declare.
+  draft.service.volumesFrom = Array.from(known.keys(), (key) => nameOf(key, sections.get(key)!));
 }
 
 function sourceOf(item: Value): { key: string; isReadOnly: boolean } {

@@ -60,5 +60,6 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
 }, {
   text: "A missing image of a service with `build` is built, without first trying to pull its `image`",
 }, {
-  text: "`volumes_from` does not share a path that only the image declares, and prints a warning instead",
+  text:
+    "`volumes_from` is rejected if the other service's image declares a volume that the Compose file does not list",
 }];

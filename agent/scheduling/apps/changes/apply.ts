@@ -12,6 +12,7 @@ import { type Address, applicationId } from "../../placement/uniqueness.ts";
 import { AppCopies } from "../app_copies.ts";
 import { sourceNodes } from "../managed_directories/app_directories.ts";
 import { applicationAddresses, refusal } from "../check_application.ts";
+import { startsReplicas } from "../core/releases.ts";
 import { joinProblem } from "../core/service_groups.ts";
 import { mirroredProject } from "../managed_directories/core/failover_blockers.ts";
 import { paceNotes } from "../core/update_pace.ts";
@@ -20,6 +21,8 @@ import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } from "./types.ts";
 import { type Current, servicesOf } from "./current.ts";
 import { type Draft, Drafter } from "./draft.ts";
+import { requireExternalVolumes } from "./external_volumes.ts";
+import { requireSharedImageVolumes } from "./volumes_from.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
 
@@ -54,6 +57,7 @@ export class ChangeApplier {
         if (!options.isDryRun) isChanged = await this.#storeWithoutRevision(draft, options);
         return { plan, revision: key };
       }
+      if (!options.isRepair) await this.#checkVolumes(draft, options);
       const left = options.isRepair ? [] : leftVolumes.find(name, revision.services, options.action);
       this.#checkServiceGroups(draft, { left, action: options.action });
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
@@ -73,6 +77,20 @@ export class ChangeApplier {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  /** Throws `precondition` if a change would start replicas without volumes that their service refers to. */
+  async #checkVolumes({ current, revision }: Draft, options: ApplyOptions): Promise<void> {
+    const earlier = current?.bases[0]?.services ?? [];
+    const started = revision.services.filter((each) => startsReplicas(each, earlier)).map(({ service }) =>
+      service!
+    );
+    // A migration copies Docker's external volumes after its dry run.
+    if (!options.isDryRun || options.takeOver === undefined) {
+      await requireExternalVolumes(started, { ...this.#options, action: options.action });
+    }
+    const services = revision.services.map(({ service }) => service!);
+    await requireSharedImageVolumes(services, { ...options, images: this.#options.images, started });
   }
 
   /** Throws `precondition` if services that must share a node have their volumes on different nodes. */

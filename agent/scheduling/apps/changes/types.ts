@@ -16,6 +16,7 @@ import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
 import type { Scope } from "../../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../../cluster/secrets/workload_secrets.ts";
+import type { Images } from "../../../storage/images/images.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { DirectoryRecords } from "../../placement/directory_records.ts";
 import type { Uniqueness } from "../../placement/uniqueness.ts";
@@ -32,8 +33,11 @@ import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { DataGuard } from "../origins/mod.ts";
 import type { DataImages } from "../backups/data_images.ts";
 import type { Preflight } from "../preflight.ts";
+import type { ExternalVolumesOptions } from "./external_volumes.ts";
 
-export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies"> {
+export interface AppChangesOptions
+  extends Pick<AppCopiesOptions, "defaultCopies">, Pick<ExternalVolumesOptions, "volumes"> {
+  images: Pick<Images, "declaredVolumes">;
   store: AppStore;
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
