@@ -1,6 +1,7 @@
 import { equals } from "@bufbuild/protobuf";
 import { type BackupPolicy, BackupPolicySchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
+import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
 import { inRange, invalid } from "./invalid.ts";
 import { volumeNames } from "./mounts.ts";
 
@@ -49,7 +50,8 @@ export function parseBackup(
   mounts?: readonly ContainerMount[],
 ): BackupPlan | undefined {
   if (given === undefined) return undefined;
-  const volumes = mounts && volumeNames(mounts).length;
+  // The volumes that the image declares are added to a request after it was accepted, and must not invalidate it.
+  const volumes = mounts && volumeNames(mounts).filter((name) => workloadOfVolume(name) === undefined).length;
   if (volumes !== undefined && (volumes === 0 || volumes > MAX_BACKUP_VOLUMES)) {
     throw invalid("backup", `${volumes} volumes`, `1 to ${MAX_BACKUP_VOLUMES} volumes can be backed up`);
   }

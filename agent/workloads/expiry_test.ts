@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { declaredName } from "../../runtime/volumes/generated_names.ts";
 import { EXPIRED, requireNoExpiryTime } from "../spec/ttl.ts";
 import type { WorkloadManager } from "./manager.ts";
 import { drain, type FakeClock, request, settle, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
@@ -16,13 +17,13 @@ Deno.test("an expired workload is removed with its anonymous volumes, and an eve
   const removed: string[] = [];
   const { manager, engine, clock } = await startManager({
     volumes: Object.assign(Object.create(UNCHECKED_VOLUMES), {
-      of: ({ mounts }: { mounts: readonly unknown[] }) =>
-        Promise.resolve(["anonymous", ...mounts.map(() => "data")]),
+      of: ({ id, mounts }: { id: string; mounts: readonly unknown[] }) =>
+        Promise.resolve([declaredName(id, "/a"), ...mounts.map(() => "data")]),
       remove: (name: string) => Promise.resolve(void removed.push(name)),
     }),
   });
   await using _manager = manager;
-  const { record } = await manager.spawn(
+  const { id, record } = await manager.spawn(
     sandbox({ mounts: [{ type: "volume", source: "data", target: "/d" }] }),
   );
   assert.equal(Number(record.request.expiresAtMs), clock.nowMs + TTL_MS);
@@ -30,7 +31,7 @@ Deno.test("an expired workload is removed with its anonymous volumes, and an eve
   await pass(clock, TTL_MS - 1);
   assert.equal(manager.get("box").phase, "running");
   await pass(clock, 1);
-  assert.deepEqual([manager.list(), await engine.list(), removed], [[], [], ["anonymous"]]);
+  assert.deepEqual([manager.list(), await engine.list(), removed], [[], [], [declaredName(id, "/a")]]);
   assert.equal((await event).value.detail, `stopped and removed; ${EXPIRED}`);
   assert.deepEqual(clock.pending, []);
   await events.return?.();

@@ -1,9 +1,7 @@
 import assert from "node:assert/strict";
-import { fake } from "../../tests/support/fake.ts";
 import { workloadState } from "./convert.ts";
 import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
-import { MAX_NAMED_VOLUMES, spawnWarnings } from "./spawner.ts";
 
 Deno.test("an out-of-memory kill is reported with its cause", async () => {
   for (const [cause, text] of [["limit", "out of memory"], ["node", "the node's memory was full"]] as const) {
@@ -51,17 +49,6 @@ Deno.test("a missing disk is reported in state and events, also after an agent r
   const { manager } = await startManager({ engine, clock });
   await using _manager = manager;
   assert.match(workloadState(manager.get(id), "").notice, /disk was missing/);
-});
-
-Deno.test("the warning about volumes is limited in length", () => {
-  const volumes = Array.from({ length: MAX_NAMED_VOLUMES + 2 }, (_, index) => `/data${index}`);
-  const warnings = (paths: string[]) =>
-    spawnWarnings({
-      container: fake<Parameters<typeof spawnWarnings>[0]["container"]>({ volumes: paths }),
-    });
-  assert.deepEqual(warnings([]), []);
-  assert.match(warnings(["/data"])[0], /\(\/data\): their data stays on this node/);
-  assert.match(warnings(volumes)[0], /\/data7 and 2 more\)/);
 });
 
 Deno.test("a losing instance keeps its disk, and its last event names it", async () => {

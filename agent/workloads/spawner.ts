@@ -23,10 +23,11 @@ import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { useImagePort } from "./image_port.ts";
-import { encodeLabels, encodeState, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
+import { ImageVolumes } from "./image_volumes.ts";
+import { encodeLabels, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { checkSharing, filterLabels, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
-import { requireVolumesNotMoving, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
+import { requireVolumesNotMoving, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -281,7 +282,8 @@ async function createContainer(
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
     signal: options.signal,
   });
-  const slot = spec.replica && new SlotVolumes(context, workload);
+  // A job never leaves its node, so the engine creates its anonymous volumes without asking the cluster.
+  const declared = spec.job === undefined ? new ImageVolumes(context, workload) : undefined;
   const { mounts } = acquired;
   const given = containerSpec(workload, {
     admission,
@@ -294,13 +296,13 @@ async function createContainer(
   const start = () =>
     engine.create({ ...given, labels }, {
       ...options,
-      ...(slot !== undefined && { mountDeclared: (targets) => slot.mount(targets) }),
+      ...(declared !== undefined && { mountDeclared: (targets) => declared.mount(targets) }),
     });
   try {
     return await startJoined(context, workload, { start, permit });
   } catch (error) {
     await acquired.undo();
-    await slot?.undo();
+    await declared?.undo();
     if (record.takenFrom !== undefined) await withdrawVolumes(context, workload);
     throw error;
   }
@@ -322,11 +324,11 @@ async function complete(
   rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
-    // Store a replica's spawn request in the labels again, because creating the container may have changed
+    // Store the spawn request in the labels again, because creating the container may have changed
     // it. Mounts may have been added for the volumes that the image declares, and the port may have been
     // taken from the image.
     engine.setLabels(workload.id, {
-      ...workload.spec.replica ? encodeLabels(record) : encodeState(record),
+      ...encodeLabels(record),
       ...expiryLabels(workload.record.request.expiresAtMs),
     }),
   ]);

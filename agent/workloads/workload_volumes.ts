@@ -1,8 +1,5 @@
-import { create } from "@bufbuild/protobuf";
-import { MountSchema, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { slotVolumeName } from "../../runtime/volumes/generated_names.ts";
+import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
@@ -76,77 +73,18 @@ export async function withdrawVolumes(context: WorkloadContext, workload: Worklo
 }
 
 /**
- * Returns the mounts for the paths that a replica's image declares as volumes. The volumes are named after
- * the replica's slot, its position in the service.
- */
-function slotMounts(
-  slotId: string,
-  targets: readonly string[],
-): (ContainerMount & { type: "volume" })[] {
-  return targets.map((target) => ({
-    type: "volume",
-    name: slotVolumeName(slotId, target),
-    target,
-    isReadOnly: false,
-  }));
-}
-
-/**
- * Creates the volumes that a replica's image declares. The volumes are named after the replica's slot, so that the next replica of
- * the slot reuses the data. They are added to the mounts of the request, so that the workload stays on the node with the data.
- */
-export class SlotVolumes {
-  readonly #context: WorkloadContext;
-  readonly #workload: Workload;
-  #undo: () => Promise<void> = () => Promise.resolve();
-
-  constructor(context: WorkloadContext, workload: Workload) {
-    this.#context = context;
-    this.#workload = workload;
-  }
-
-  /**
-   * Adds a volume mount to the workload for each path in `targets`. Returns the mounts. Throws if a volume is in use or on another
-   * node.
-   */
-  async mount(targets: readonly string[]): Promise<ContainerMount[]> {
-    const { options: { volumes }, ledger } = this.#context;
-    const { id, spec, record } = this.#workload;
-    const mounts = slotMounts(spec.replica!.slotId, targets);
-    const whole = { ...spec, mounts: [...spec.mounts, ...mounts] };
-    requireVolumesNotMoving(this.#context, mounts.map(({ name }) => name));
-    ledger.change(id, whole);
-    this.#workload.spec = whole;
-    const acquired = await volumes.acquire(mounts, {
-      takenFrom: record.takenFrom,
-      volumeCopies: record.request.volumeCopies,
-      volumeMinCopies: record.request.volumeMinCopies,
-    });
-    this.#undo = acquired.undo;
-    const added = mounts.map(({ type, name, target }) => create(MountSchema, { type, source: name, target }));
-    const request = create(VmSpawnRequestSchema, {
-      ...record.request,
-      mounts: [...record.request.mounts, ...added],
-    });
-    this.#workload.record = { ...record, request };
-    return acquired.mounts;
-  }
-
-  /** Removes the volumes that {@linkcode mount} has created. */
-  undo(): Promise<void> {
-    return this.#undo();
-  }
-}
-
-/**
- * Deletes the anonymous volumes of a removed workload, if it was a `run --rm` job, a scheduled run, or had a
- * time to live. Other workloads' anonymous volumes are kept, as in Docker.
+ * Deletes the anonymous volumes of a removed workload, if it was a `run --rm` job or a scheduled run, or if its
+ * time to live has passed. Other workloads' anonymous volumes are kept, as in Docker.
  */
 export async function removeVolumesOfRun(
-  { options: { volumes } }: WorkloadContext,
-  { id, record }: Workload,
+  { options: { volumes, nowMs } }: WorkloadContext,
+  { id, spec, record }: Workload,
 ): Promise<void> {
-  const { job, ttlSeconds } = record.request;
-  if (!job?.temporary && !job?.scheduleId && ttlSeconds === 0) return;
-  for (const name of await volumes.of({ id, mounts: [] })) await volumes.remove(name);
+  const { job, ttlSeconds, expiresAtMs } = record.request;
+  // `expiresAtMs` is zero if the first start has failed.
+  const hasExpired = ttlSeconds > 0 && expiresAtMs <= nowMs();
+  if (!job?.temporary && !job?.scheduleId && !hasExpired) return;
+  for (const name of await volumes.of({ id, mounts: spec.mounts })) {
+    if (workloadOfVolume(name) === id) await volumes.remove(name);
+  }
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
+import { anonymousName } from "../../runtime/volumes/generated_names.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { request, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
@@ -49,7 +50,7 @@ Deno.test("anonymous volumes go with a temporary or scheduled run, and with no o
   const removed: string[] = [];
   const { manager } = await startManager({
     volumes: Object.assign(Object.create(UNCHECKED_VOLUMES), {
-      of: ({ id }: { id: string }) => Promise.resolve([id]),
+      of: ({ id }: { id: string }) => Promise.resolve(["named", anonymousName(id, "/data")]),
       remove: (name: string) => Promise.resolve(void removed.push(name)),
     }),
   });
@@ -60,5 +61,5 @@ Deno.test("anonymous volumes go with a temporary or scheduled run, and with no o
     await manager.stop(id);
     ids.push(id);
   }
-  assert.deepEqual(removed, ids.slice(0, 2));
+  assert.deepEqual(removed, ids.slice(0, 2).map((id) => anonymousName(id, "/data")));
 });

@@ -416,7 +416,6 @@ export class Creation {
   #info(): ContainerInfo {
     const { io } = this.#context;
     const { id } = this.#spec;
-    const volumes = this.#ownMounts!.anonymous;
     const exposedPort = lowestTcpPort(this.#image.config.ExposedPorts);
     return {
       ...containerInfo({
@@ -427,7 +426,6 @@ export class Creation {
       }),
       status: "running",
       pid: this.#pid,
-      ...(volumes.length > 0 && { volumes }),
       ...(exposedPort !== undefined && { exposedPort }),
     };
   }

@@ -76,7 +76,7 @@ function trialContext(engine: EngineContext, chainId: string): EngineContext {
     ...engine,
     images: { ensure: () => Promise.resolve({ name: TRIAL_ID, digest: "", chainId, config: {} }) },
     mounts: {
-      prepare: () => Promise.resolve({ mounts: [program], anonymous: [], undo: () => Promise.resolve() }),
+      prepare: () => Promise.resolve({ mounts: [program], undo: () => Promise.resolve() }),
       writableVolumes: mounts.writableVolumes.bind(mounts),
       requireMounted: mounts.requireMounted.bind(mounts),
     },

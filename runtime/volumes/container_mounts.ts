@@ -9,7 +9,7 @@ import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import type { VolumeStore } from "./mod.ts";
 import { anonymousName } from "./generated_names.ts";
-import { kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
+import { declaredTargets, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
 import { fnv1a } from "../lib/text.ts";
 import { seedFile, seedIfEmpty, seedVolume } from "./seed.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
@@ -38,8 +38,6 @@ export interface MountRequest {
 
 export interface PreparedMounts {
   mounts: SpecMount[];
-  /** Paths in the container at which anonymous volumes are mounted. */
-  anonymous: readonly string[];
   /**
    * Rolls back the preparation: removes the anonymous volumes that were created for the container. Call it if the creation of the
    * container fails.
@@ -97,7 +95,7 @@ export class ContainerMounts {
       await undo();
       throw error;
     }
-    return { mounts: prepared, anonymous: implicit.map(({ target }) => target), undo };
+    return { mounts: prepared, undo };
   }
 
   /** Returns the data directories of the writable volumes among these mounts, without duplicates. */
@@ -218,13 +216,7 @@ async function allMounts(
 ): Promise<{ mounts: ContainerMount[]; implicit: ContainerMount[] }> {
   const { container, declared } = request;
   const given = container.mounts ?? [];
-  const targets = declared.map((path) => posix.normalize(`/${path}`).replace(/(.)\/$/, "$1"))
-    .filter((target, at, all) =>
-      // Skip kernel directories. Images with systemd declare /sys/fs/cgroup as a volume, and an empty volume
-      // would only hide the kernel's files.
-      kernelDirectory(target) === undefined && all.indexOf(target) === at &&
-      !given.some((each) => each.target === target)
-    );
+  const targets = declaredTargets(declared).filter((target) => !given.some((each) => each.target === target));
   if (given.length + targets.length > MAX_MOUNTS) {
     throw refusal(container.id, `it has more than ${MAX_MOUNTS} mounts`);
   }

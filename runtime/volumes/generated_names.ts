@@ -5,7 +5,8 @@
  * |---|---|
  * | anonymous in a Compose file | `shop.db..var.lib.mysql` |
  * | declared by the image of replica 1 | `shop.db..var.lib.mysql--1` |
- * | declared by the image of another workload | `0123456789ab.var.lib.mysql--anonymous` |
+ * | declared by the image of a standalone workload | `0123456789ab.var.lib.mysql--declared` |
+ * | declared by the image of a job | `0123456789ab.var.lib.mysql--anonymous` |
  * | the project's `./data/db` | `shop.data.db` |
  * | a node's `/srv/db` | `shop.srv.db--node` |
  *
@@ -20,6 +21,8 @@ import { createHash } from "node:crypto";
 import { MAX_GENERATED_LENGTH, shortNodeId } from "./names.ts";
 
 const ANONYMOUS = /^[0-9a-f]{12}\..+--anonymous$/;
+/** Matches the name of a volume that the image of a job or a standalone workload declares. Captures the workload's id. */
+const OF_WORKLOAD = /^([0-9a-f]{12})\..+--(?:anonymous|declared)$/;
 /**
  * Matches the name of a volume that an image declares and that belongs to one replica slot of a service, such
  * as `shop.db..var.lib.mysql--1`. Captures `APP.SERVICE`, and the slot's number or node id.
@@ -96,15 +99,31 @@ export function isOfSlot(name: string): boolean {
   return OF_SLOT.test(name);
 }
 
+/** Returns the name of the volume for an absolute path that the image of a standalone workload declares. */
+export function declaredName(workloadId: string, target: string): string {
+  return fitted(`${workloadId}.${pathParts(target)}`, "--declared");
+}
+
 /**
- * Returns the name of the volume for an absolute path that the image declares, for a workload that is not a
- * replica of a service.
+ * Returns the id of the workload for which a {@linkcode declaredName} or an {@linkcode anonymousName} was
+ * generated; undefined for other names.
+ */
+export function workloadOfVolume(name: string): string | undefined {
+  return OF_WORKLOAD.exec(name)?.[1];
+}
+
+/**
+ * Returns the name of the volume for an absolute path that the image of a job declares. Standalone workloads
+ * from releases up to 0.5.0 have such volumes too.
  */
 export function anonymousName(workloadId: string, target: string): string {
   return fitted(`${workloadId}.${pathParts(target)}`, "--anonymous");
 }
 
-/** Reports whether a name is an {@linkcode anonymousName}. Such a volume belongs to its workload. */
+/**
+ * Reports whether a name is an {@linkcode anonymousName}. Such a volume belongs to its workload, and the cluster
+ * has no register for it.
+ */
 export function isAnonymous(name: string): boolean {
   return ANONYMOUS.test(name);
 }

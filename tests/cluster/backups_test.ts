@@ -93,7 +93,8 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
     await textOf(n3, (await restore(n3, { volume: removedId, newName: "by-id" })).volume),
     "three",
   );
-  await n2.call(STOP, { id: other.id, removeVolumes: true });
+  await n2.call(STOP, { id: other.id });
+  await n2.call(`${VOLUMES}/Remove`, { name: "pg" });
   await until("n3 knows that", () => n3.running.volumeRecords.holders("pg").length === 0);
   assert.equal((await restore(n3, {})).volume, "pg");
   assert.equal(await textOf(n3, "pg"), "three");

@@ -11,6 +11,7 @@ import {
 import type { ContainerEngine, CreateOptions } from "../../../runtime/engine.ts";
 import { isUnreachable, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { GUEST_SYNC_MS } from "../../../runtime/vm/mod.ts";
+import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
@@ -185,6 +186,7 @@ export interface LocalCallsOptions {
 /** Options for stopping a workload. */
 export interface StopCall {
   graceMs?: number;
+  /** Whether to delete the anonymous volumes too, as `docker rm -v` does. A workload with a time to live never leaves them behind. */
   removeVolumes?: boolean;
 }
 
@@ -220,9 +222,12 @@ export class LocalCalls {
     const { node } = this;
     for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {
       if (!volumes.includes(name)) continue;
-      const deleted = options.removeVolumes === true && usedBy === undefined;
+      const isAnonymous = workloadOfVolume(name) === id;
+      const isDue = isAnonymous && (options.removeVolumes === true || record.request.ttlSeconds > 0);
+      const deleted = isDue && usedBy === undefined;
       if (deleted) await manager.removeVolume(name);
-      const reason = options.removeVolumes && !deleted ? `workload ${usedBy} uses it` : "";
+      const why = isAnonymous ? `workload ${usedBy} uses it` : "only anonymous volumes are deleted";
+      const reason = options.removeVolumes && !deleted ? why : "";
       node.volumes.push(create(VolumeOutcomeSchema, { name, node: node.name, deleted, reason }));
     }
     return node;

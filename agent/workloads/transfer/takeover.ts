@@ -5,7 +5,7 @@ import { untilAborted } from "../../../runtime/lib/async.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import { exclusiveShares } from "../../spec/shares.ts";
 import type { WorkloadContext } from "../context.ts";
-import { encodeState, pinImage } from "../labels.ts";
+import { encodeLabels, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";
 import type { Workload } from "../workload.ts";
 import { volumesOf } from "../workload_volumes.ts";
@@ -183,7 +183,7 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   // restarts first.
   const isHeld = workload.phase === "backing-off";
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
-  await engine.setLabels(id, encodeState(own));
+  await engine.setLabels(id, encodeLabels(own));
   workload.record = own;
   workload.enter(workload.phase, workload.reason);
 }

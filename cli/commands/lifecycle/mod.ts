@@ -26,7 +26,7 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
     "stop services; a standalone workload (from spawn) is stopped and also removed",
   )
     .addOption(graceOption())
-    .option("-v, --volumes", "also delete the volumes of a standalone workload")
+    .option("-v, --volumes", "also delete the anonymous volumes of a standalone workload")
     .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
 }
 
@@ -110,7 +110,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
     .addOption(
       switchOption(
         "-v, --volumes",
-        "also delete the volumes; for a single service, only its anonymous volumes",
+        "also delete the volumes; for a single service or workload, only its anonymous volumes",
       ),
     )
     .addOption(switchOption("-s, --stop", "stop and remove services that are still running"))

@@ -30,10 +30,10 @@ export async function stop(given: readonly string[], options: TargetOptions, io:
     );
   }
   return await perform(targets, {
-    done: "Stopped",
+    done: (id) => isReplica(id) ? "Stopped" : "Stopped and removed",
     onServices: (selection, call) => api.client(AppService).stop({ ...selection, graceMs }, call),
     async onWorkload(id) {
-      if (!isReplica(id)) return await removeWorkload(id, targets);
+      if (!isReplica(id)) return { ...await removeWorkload(id, targets), removed: true };
       await api.client(WorkloadService).suspend({ id, graceMs }, { timeoutMs: stopTimeoutMs(options) });
     },
   });

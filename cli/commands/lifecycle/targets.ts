@@ -103,8 +103,8 @@ async function deployedParts(
 export async function perform(
   { selections, ids, verb, api, io, options: { json } }: Targets,
   { done, onServices, onWorkload }: {
-    /** Past-tense verb for the success message, such as "Restarted". */
-    done: string;
+    /** Past-tense verb for the success message, such as "Restarted", or a function that returns it for a workload. */
+    done: string | ((id: string) => string);
     onServices(selection: Selection, ...call: Parameters<Rollout["call"]>): ReturnType<Rollout["call"]>;
     onWorkload(id: string): Promise<object | void>;
   },
@@ -136,7 +136,9 @@ export async function perform(
       }
     }
   }));
-  const subject = succeeded.length === 1 ? `"${succeeded[0]}"` : `${succeeded.length} workloads`;
-  if (succeeded.length > 0) await printDone(`${done} ${subject}.`, io, { json });
+  for (const [outcome, ids] of Map.groupBy(succeeded, (id) => typeof done === "string" ? done : done(id))) {
+    const subject = ids.length === 1 ? `"${ids[0]}"` : `${ids.length} workloads`;
+    await printDone(`${outcome} ${subject}.`, io, { json });
+  }
   return code;
 }

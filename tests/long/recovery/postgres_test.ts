@@ -18,7 +18,6 @@ Deno.test("PostgreSQL keeps its committed rows after every kind of crash", async
     "key=KEY",
   ]);
   assert.equal(code, 0, err);
-  assert.match(err, /warning: the image declares volumes \(\/var\/lib\/postgresql\/data\)/);
   const { id } = JSON.parse(out);
   const table = new Table(agent, id);
   await table.create();
@@ -78,6 +77,7 @@ Deno.test("PostgreSQL keeps its committed rows after every kind of crash", async
     table.id = JSON.parse(await agent.ok(...SPAWN, "--volume", `${name}:${DATA}`)).id;
     await table.isComplete();
     await agent.ok("stop", "--volumes", table.id);
+    await agent.ok("volume", "remove", "copy", name);
     assert.equal(await agent.ok("volume", "list", "--json"), "[]\n");
   });
   await t.step("an update of an application keeps the data of its services", async () => {

@@ -123,7 +123,8 @@ async function runsWorkload(agent: LiveAgent, runtime: string): Promise<void> {
   assert.equal(await shell("stat -c %u:%g /data/copy; cat /data/copy"), "0:0\nconfidential");
   await shell("touch /folder/file; chmod 755 /folder/file; ! chmod 4755 /folder/file");
   assert.match(await agent.ok("exec", "-t", id, "tty"), /\/dev\/pts\/0/);
-  await agent.ok("stop", "--volumes", id);
+  await agent.ok("stop", id);
+  await agent.ok("volume", "remove", "data");
 }
 
 function serves(agent: LiveAgent, id: string): Promise<boolean> {
