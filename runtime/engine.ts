@@ -350,8 +350,6 @@ export interface ContainerInfo {
   logPath: string;
   /** Size limits of the log; absent if the engine's default limits apply. */
   logLimits?: LogLimits;
-  /** Mount paths of the anonymous volumes that were created for the image's `VOLUME` declarations. Set only by `create`. */
-  volumes?: readonly string[];
   /** Lowest TCP port in the image's `EXPOSE` declarations. Set only by `create`. */
   exposedPort?: number;
   /** Set by `restart` if the writable layer was missing and was replaced by an empty one. */

@@ -230,6 +230,9 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
   const remove = async (removeVolumes: boolean) =>
     (await succeeds(apps.remove({ application: "shop", removeVolumes }))).volumes.map(text).sort();
 
+  await node.call("cluster.services.api.ClusterService/Stop", {
+    id: (await node.call(SPAWN, { imageRef: "web:1", ...mounts("shop_outer") })).id,
+  });
   await succeeds(apps.deploy(shop(db)));
   assert.deepEqual(
     await remove(false),
@@ -254,8 +257,13 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
   assert.deepEqual(names, ["other", "shop.data", "shop.old..declared--1", "shop_old", "shop_outer"]);
 
   for (const removeVolumes of [false, true]) {
-    const id = String((await node.call(SPAWN, { imageRef: "web:1", ...mounts("other") })).id);
+    const id = String((await node.call(SPAWN, { imageRef: "db:1", ...mounts("other") })).id);
     const stopped = await clientOf(node, ClusterService).stop({ id, removeVolumes });
-    assert.deepEqual(stopped.volumes.map(text), [removeVolumes ? "deleted other" : "kept other"]);
+    assert.deepEqual(
+      stopped.volumes.map(text),
+      removeVolumes
+        ? [`deleted ${id}.declared--declared`, "kept other only anonymous volumes are deleted"]
+        : [`kept ${id}.declared--declared`, "kept other"],
+    );
   }
 });

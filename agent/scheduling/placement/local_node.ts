@@ -27,7 +27,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { workloadState } from "../../workloads/convert.ts";
 import type { WorkloadRecord } from "../../workloads/labels.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
+import type { WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { PendingMoves } from "./pending_moves.ts";
 import type { SiblingLimit } from "./spreading.ts";
@@ -474,12 +474,7 @@ export class LocalNode {
       url: manager.url(workload),
       node: nodeName,
       expiresAtMs: workload.record.request.expiresAtMs,
-      // `spawnWarnings` warns about data that a move would leave behind. Omit those warnings for a job, which
-      // never moves, and for a workload with a time to live.
-      warnings: [
-        ...workload.spec.job || workload.record.request.ttlSeconds > 0 ? [] : spawnWarnings(workload),
-        ...manager.copyWarnings(workload),
-      ],
+      warnings: manager.copyWarnings(workload),
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
   }

@@ -197,7 +197,8 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
     assert(!findings.some(({ topic }) => topic === "majority" || topic === "unreachable"));
     await declare(n1, ["n2", "n3"]);
     // That needs a majority of its voters.
-    await n1.call("cluster.services.api.ClusterService/Stop", { id: "kept", removeVolumes: true });
+    await n1.call("cluster.services.api.ClusterService/Stop", { id: "kept" });
+    await n1.call("hypercore.v1.VolumeService/Remove", { name: "kept" });
   });
 
   await t.step("a lost node ends its workloads, and its data is kept aside when it joins anew", async () => {
