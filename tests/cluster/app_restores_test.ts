@@ -6,7 +6,7 @@ import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 const application = "shop";
 
@@ -37,14 +37,19 @@ function shop(webImage: string) {
 }
 
 Deno.test("a restore undoes an update and the deletion of a volume", async (t) => {
-  await using cluster = await startNodes(["n1", "n2"]);
+  const digests = new Map(
+    ["db:1", "edge:1", "web:1", "web:2"].map((image, i) => [image, `sha256:${`${i + 1}`.repeat(64)}`]),
+  );
+  const images = {
+    ...fakeMachine().images,
+    resolve: (image: string) => Promise.resolve(digests.get(image)!),
+  };
+  await using cluster = await startNodes(["n1", "n2"], () => ({ parts: { images } }));
   const { nodes } = cluster;
   const [n1, n2] = nodes;
   for (const { engine } of nodes) {
     engine.onExec = withoutShell();
-    ["db:1", "edge:1", "web:1", "web:2"].forEach((image, i) =>
-      engine.digests.set(image, `sha256:${`${i + 1}`.repeat(64)}`)
-    );
+    for (const [image, digest] of digests) engine.digests.set(image, digest);
   }
   const apps = clientOf(n1, AppService);
   const run = async (line: string, expectedCode = 0) => {

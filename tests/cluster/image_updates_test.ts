@@ -78,10 +78,11 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
   });
   await t.step("the version outlasts a failed registry and a removal", async () => {
     latest = undefined;
-    assert.equal(
-      await after(deploy({ request: { pullPolicy: "always" } })),
-      "4 web:latest is not updated: no answer",
-    );
+    const failure = /web:latest could not be pulled \(no answer\)/;
+    await assert.rejects(after(deploy({ request: { pullPolicy: "always" } })), failure);
+    await assert.rejects(after(apps.update({ id: "shop/web", imageRef })), failure);
+    const offline = { service: { pullPolicy: "always" }, request: { pullPolicy: "missing" } };
+    assert.equal(await after(deploy(offline)), "4");
     await assert.rejects(apps.pull({ application, imageRef }), /no answer/);
     await Array.fromAsync(apps.remove({ application }));
     assert.equal(await after(deploy()), "4");

@@ -37,6 +37,8 @@ export interface ChoiceRequest {
    * `DeployRequest.keeps_builds`.
    */
   keepsBuilds?: boolean;
+  /** Name of the service that gets a new image from `hypercore update`. */
+  updated?: string;
   action: string;
   isDryRun?: boolean;
   signal?: AbortSignal;
@@ -62,9 +64,8 @@ export class ImageChoice {
   }
 
   /**
-   * Chooses the image digest of each service. An unreachable registry causes only a warning, unless a service
-   * with host privileges would then run without a digest. Throws `precondition` for a missing image whose
-   * pull policy is `never`.
+   * Chooses the image digest of each service. Throws `precondition` if a pull that is due fails, as Compose
+   * does, and for a missing image whose pull policy is `never`.
    */
   async choose(application: string, request: ChoiceRequest): Promise<ChosenImages> {
     const { versions, images, imageRecords } = this.#options;
@@ -75,6 +76,7 @@ export class ImageChoice {
       isPullDue(service, { policy: policyOf?.(service), known: known(service), nowMs })
     );
     const { digests, failures } = await this.ask(due, signal);
+    for (const service of due) requirePull(service, { ...request, failures, known: known(service) });
     for (const service of request.services) {
       const { imageRef, imageDigest } = service.template!;
       // If the service already specifies its image's digest, as after a migration from Docker, record that
@@ -240,4 +242,30 @@ export class ImageChoice {
       `send it with "hypercore image push", or deploy with --pull missing`;
     throw refusal(action, "precondition", reason);
   }
+}
+
+/**
+ * Throws `precondition` if the registry did not resolve a service's tag, so that the change would succeed with
+ * an outdated image. `update` may continue with a tag that is new to the application, which a node may have.
+ */
+function requirePull(
+  service: Service,
+  { failures, known, before, updated, action }: ChoiceRequest & {
+    failures: ReadonlyMap<string, string>;
+    known: KnownVersion | undefined;
+  },
+): void {
+  const { imageRef, imageDigest } = service.template!;
+  const reason = failures.get(imageRef);
+  if (reason === undefined || imageDigest !== "" || service.isDisabled) return;
+  const kept = keptDigest(service, { before, known });
+  if (updated !== undefined && kept === "") return;
+  const remedy = updated === undefined
+    ? 'add "--pull missing" to use the image that the cluster has'
+    : `give the image as ${imageRef}@${kept} to use the version that the cluster has`;
+  throw refusal(
+    action,
+    "precondition",
+    `${imageRef} could not be pulled (${reason}); try again, or ${remedy}`,
+  );
 }

@@ -44,7 +44,13 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
   const shop = await DockerProject.create("shop", { agent, docker, files });
   await shop.compose("up", "--detach");
   await docker.load(version("17"), "test/db:1");
-  await docker.ok("exec", "shop-web-1", "sh", "-c", "echo cached >/cache/page");
+  await docker.ok(
+    "exec",
+    "shop-web-1",
+    "sh",
+    "-c",
+    "echo cached >/cache/page; mkdir /mail; touch /mail/1 /tmp/scratch",
+  );
   const hostname = (await docker.ok("exec", "shop-db-1", "hostname")).trim();
   const data = (await docker.ok("volume", "inspect", "--format", "{{.Mountpoint}}", "shop_data")).trim();
   await writeOddFiles(`${data}/odd`);
@@ -90,6 +96,10 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
       new RegExp(`^${shop.dir}`, "m"),
     );
     assert.match(out, /^ +copies Docker's volume shop_data \(.*iB\)$/m);
+    assert.deepEqual(out.match(/^! leaves behind the files that \S+|^ {4}\/.*/gm), [
+      "! leaves behind the files that shop-web-1",
+      "    /mail/",
+    ]);
     assert.deepEqual(await shop.containers(), ["db exited unless-stopped", "web exited no"]);
     await until("the port leads to the built image", async () => await page() === "built");
     assert.equal(
