@@ -123,6 +123,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         takeOver,
         pendingPaths,
         pendingGrants,
+        allowsSharedWrites,
       },
       context,
     ) {
@@ -139,6 +140,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         takeOver,
         pendingPaths,
         pendingGrants,
+        allowsSharedWrites,
         pullPolicy,
         keepsBuilds,
         backup,
@@ -225,12 +227,15 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       });
       yield* follow(application, { ...change, protectionsBefore }, context);
     },
-    async *scale({ application, replicas }, context) {
+    async *scale({ application, replicas, allowsSharedWrites }, context) {
       if (application === "") throw missing("scale", "application");
       if (Object.keys(replicas).length === 0) throw missing("scale", "replicas");
       const removed = options.core.replicas(application)
         .filter(({ workload }) => replicas[workload.sourceRequest!.replica!.service] === 0);
-      const change = await changes.scale(application, replicas, optionsOf(context));
+      const change = await changes.scale(application, replicas, {
+        ...optionsOf(context),
+        allowsSharedWrites,
+      });
       yield* confirm(follow(application, change, context), removed, context);
     },
     restart({ application, service, furtherServices, graceMs }, context) {

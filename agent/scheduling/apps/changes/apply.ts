@@ -15,9 +15,11 @@ import { applicationAddresses, refusal } from "../check_application.ts";
 import { startsReplicas } from "../core/releases.ts";
 import { joinProblem } from "../core/service_groups.ts";
 import { mirroredProject } from "../managed_directories/core/failover_blockers.ts";
+import { rejectUndeclaredWriters } from "../core/shared_writes.ts";
 import { paceNotes } from "../core/update_pace.ts";
 import { claimsToStore } from "../inventory/claims.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
+import { workerDetails } from "../single_workers.ts";
 import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } from "./types.ts";
 import { type Current, servicesOf } from "./current.ts";
 import { type Draft, Drafter } from "./draft.ts";
@@ -118,7 +120,7 @@ export class ChangeApplier {
    * `plan` on which nodes its replicas are to run.
    */
   async #place(
-    { name, key, revision, changes, asked, directories, home }: Draft,
+    { name, key, current, revision, changes, asked, directories, home }: Draft,
     { plan, left, options }: { plan: Plan; left: LeftGroups; options: ApplyOptions },
   ): Promise<void> {
     const checked = await this.#options.preflight.check(
@@ -135,10 +137,18 @@ export class ChangeApplier {
     );
     const { plannedNodes, forcedOrders, sharedData, volumeNodes, warnings } = checked;
     asked.checkOrphans?.(sharedData);
+    // Ask for consent only after the nodes have looked for databases, for which no consent suffices. The
+    // revision that a rollback restores has had its writers before.
+    if (!options.allowsSharedWrites && !asked.isRollback) {
+      const before = current === undefined ? [] : servicesOf(current);
+      rejectUndeclaredWriters(revision.services.map(({ service }) => service!), { ...options, before });
+    }
+    revision.singleWorkers = checked.singleWorkers;
     revision.sharedData = sharedData;
     revision.plannedNodes = plannedNodes;
     revision.forcedOrders = forcedOrders;
     plan.notes.push(...paceNotes(revision, changes));
+    plan.details.push(...workerDetails(revision, changes));
     plan.volumeNodes = volumeNodes;
     plan.warnings.push(...warnings);
   }

@@ -86,6 +86,8 @@ export interface ChangeOptions extends OnBehalf {
    * assumes that they exist. See `DeployRequest.pending_grants`.
    */
   pendingGrants?: readonly string[];
+  /** Whether the client consents that several replicas of a service write to the same data. */
+  allowsSharedWrites?: boolean;
   /**
    * If true, a change that requires converting volumes to disk images changes nothing, and only returns the
    * conversions in `Change.conversions`. They can take hours, so the caller runs them without holding the
