@@ -10,11 +10,20 @@ import { writerCount } from "../../spec/service_groups.ts";
 import { dataModeFor, suffices } from "../../storage/mirrors/core/data_mode.ts";
 import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
+import { awaitsDefaultMinimum, chosenCopiesOf, copiesFor } from "../../storage/volumes/core/spare.ts";
+import type { CopiesChoice } from "../../storage/mirrors/core/mirror_settings.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppsView } from "./core/apps_core.ts";
-import { copiesOfVolumes, declaredCopies, type Undeclared, withCopies } from "./core/copies.ts";
+import {
+  copiesOfVolumes,
+  declaredCopies,
+  minCopiesOfVolumes,
+  type Undeclared,
+  withCopies,
+} from "./core/copies.ts";
 import { lackOfMirrorPorts } from "./core/mirror_ports.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
+import { storageNotes } from "./core/storage_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 
 const STARTED = ["running", "sleeping", "stopped", "completed"];
@@ -25,6 +34,8 @@ export interface AppCopiesOptions {
   view: Pick<AppsView, "liveNodes">;
   /** Returns the number of copies that a new volume gets if its workload does not specify a number. */
   defaultCopies: () => number;
+  /** Returns the `min_copies` of such a volume. Zero or absent if the cluster has set none. */
+  defaultMinCopies?: () => number;
 }
 
 /**
@@ -41,18 +52,21 @@ export class AppCopies {
   }
 
   /**
-   * Returns the number of volume copies that a deployment without `--copies` inherits from the revision
-   * `before`, or else from the existing volumes. Returns 0 if there is nothing to inherit.
+   * Returns the settings that a deployment without `--copies` and `--min-copies` inherits from the revision
+   * `before`, or else from the existing volumes. A number is 0 if there is nothing to inherit.
    */
-  remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): number {
+  remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): CopiesChoice {
     const application = this.#application;
     const { volumeRecords } = this.#options;
-    return before?.copies ?? copiesOfVolumes(
-      this.#registers([
-        ...volumes.filter((name) => ownerByName(name) === application),
-        ...services.flatMap((service) => volumeRecords.declaredBy(slotId({ application, service, slot: 1 }))),
-      ]).map(({ mirroring }) => mirroring ?? PLAIN),
-    );
+    if (before?.copies !== undefined) return { copies: before.copies, minCopies: before.minCopies ?? 0 };
+    const settings = this.#registers([
+      ...volumes.filter((name) => ownerByName(name) === application),
+      ...services.flatMap((service) => volumeRecords.declaredBy(slotId({ application, service, slot: 1 }))),
+    ]).map(({ mirroring }) => mirroring ?? PLAIN);
+    return {
+      copies: copiesOfVolumes(settings),
+      minCopies: before?.minCopies ?? minCopiesOfVolumes(settings),
+    };
   }
 
   /**
@@ -61,7 +75,7 @@ export class AppCopies {
    */
   apply(
     services: readonly Service[],
-    options: { copies: number; earlier: readonly ServiceRelease[] },
+    options: { copies: number; minCopies?: number; earlier: readonly ServiceRelease[] },
   ): Service[] {
     const instances = this.#options.core.replicas(this.#application);
     const volumesOf = ({ replicaIds }: ServiceRelease) => {
@@ -88,7 +102,7 @@ export class AppCopies {
     revision: AppRevision,
     { before, given }: { before: AppRevision | undefined; given: number | undefined },
   ): { details: string[]; warnings: string[]; lastingWarnings: string[] } {
-    const { copies = 0 } = revision;
+    const { copies = 0, minCopies } = revision;
     const application = this.#application;
     const overridden = new Set<string>();
     const reduced = new Set<string>();
@@ -104,9 +118,10 @@ export class AppCopies {
         for (const { name, mirroring = PLAIN } of registers) if (mirroring.wanted > 1) reduced.add(name);
       }
     }
-    const isChanged = copies !== (before?.copies ?? 0);
+    const isChanged = copies !== (before?.copies ?? 0) || (copies > 0 && minCopies !== before?.minCopies);
+    const minimum = minCopies === undefined ? "" : ` with min_copies ${minCopies}`;
     const kept =
-      `${application} keeps ${copies} copies of its volumes, also in later deployments, until --copies 1`;
+      `${application} keeps ${copies} copies of its volumes${minimum}, also in later deployments, until --copies 1`;
     const dropped = `${application} no longer has --copies, so its new volumes get the cluster's default`;
     const names = [...reduced].join(", ");
     const loss = reduced.size === 1
@@ -123,6 +138,21 @@ export class AppCopies {
         ...this.#newlyShared(revision, before),
       ],
     };
+  }
+
+  /** Returns the sentences of a deployment's plan that say which nodes will store newly mirrored volumes. */
+  locate({ services }: AppRevision): string[] {
+    const active = services.filter(({ replicaIds }) => replicaIds.length > 0);
+    return storageNotes(active.map(({ service }) => service!.template!), {
+      registerOf: (name) => this.#registers([name]).at(0),
+      live: this.#options.view.liveNodes(),
+      byDefault: this.#byDefault,
+    });
+  }
+
+  get #byDefault(): CopiesChoice {
+    const { defaultCopies, defaultMinCopies } = this.#options;
+    return { copies: defaultCopies(), minCopies: defaultMinCopies?.() ?? 0 };
   }
 
   /**
@@ -148,10 +178,13 @@ export class AppCopies {
       ];
       const registers = this.#registers(names.filter((name) => used.includes(name)));
       const due = registers.find((register) => {
-        const { wanted, requested, requestedMin } = register.mirroring ?? PLAIN;
+        const { requested, requestedMin } = register.mirroring ?? PLAIN;
         // Do not reduce a volume's number of copies before the rollout, because the deployment may still
         // fail.
-        if (copies > 0 && copies < wanted) return false;
+        if (copies > 0 && copies < chosenCopiesOf(register.mirroring)) return false;
+        if (minCopies === 0 && register.restoredAtMs === 0 && awaitsDefaultMinimum(register.mirroring)) {
+          return true;
+        }
         return (!hasImage(register) && (snapshots || (copies > 1 && copies !== requested))) ||
           (minCopies > minCopiesOf(register) && minCopies !== requestedMin);
       });
@@ -189,16 +222,28 @@ export class AppCopies {
 
   /** Returns a warning if the nodes have too few ports to mirror all volumes of a revision. */
   #lackOfPorts({ services }: AppRevision): string[] {
-    const { volumeRecords, view, defaultCopies } = this.#options;
+    const { volumeRecords, view } = this.#options;
     const mounted = services.filter(({ replicaIds }) => replicaIds.length > 0).flatMap(({ service }) =>
-      requestedVolumes(service!.template!).map((name) => ({ name, copies: service!.template!.volumeCopies }))
+      requestedVolumes(service!.template!).map((name) => ({ name, template: service!.template! }))
     );
     if (mounted.length === 0) return [];
     const registers = volumeRecords.registers();
     const existing = new Set(registers.filter(({ holder }) => holder !== "").map(({ name }) => name));
     const wanted = new Map<string, number>();
-    for (const { name, copies } of mounted) {
-      wanted.set(name, Math.max(wanted.get(name) ?? 1, copies || (existing.has(name) ? 1 : defaultCopies())));
+    for (const { name, template: { volumeCopies, volumeMinCopies } } of mounted) {
+      const byDefault = volumeCopies > 0 || existing.has(name)
+        ? { copies: 1, minCopies: 0 }
+        : this.#byDefault;
+      const choice = {
+        copies: volumeCopies || byDefault.copies,
+        minCopies: volumeMinCopies || byDefault.minCopies,
+      };
+      // A volume that is mirrored already gets a spare only where one fits.
+      const isMirrored = (this.#registers([name]).at(0)?.mirroring?.wanted ?? 1) > 1;
+      wanted.set(
+        name,
+        Math.max(wanted.get(name) ?? 1, isMirrored ? choice.copies : copiesFor(choice).wanted),
+      );
     }
     const facts = { registers, live: view.liveNodes(), portsPerNode: EXPORT_PORTS.length };
     return [lackOfMirrorPorts(wanted, facts) ?? []].flat();

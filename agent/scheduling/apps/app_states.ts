@@ -128,6 +128,7 @@ export class AppStates {
       services,
       urls: hasUrls ? urls.of(name) : [],
       copies: shown?.copies,
+      minCopies: shown?.minCopies,
       pendingMoves: pendingMoveSentences(instances),
     });
   }

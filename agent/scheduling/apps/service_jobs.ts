@@ -125,6 +125,7 @@ export class ServiceJobs {
     const tied = withHomeTies([service], this.#options.volumeRecords.homes.assigned(name));
     const [mirrored] = withCopies(tied, {
       copies: revision.copies ?? 0,
+      minCopies: revision.minCopies,
       earlier: [],
       volumesOf: () => undefined,
     });

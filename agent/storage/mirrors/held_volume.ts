@@ -6,13 +6,14 @@ import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract
 import { stopInOrder } from "../../workloads/boot_order.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import { capacityOf, copiesOf, hasImage, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { awaitsDefaultMinimum } from "../volumes/core/spare.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
 import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import { isNearlyFull } from "./core/growth.ts";
-import { amend, isPrimary } from "./core/steps.ts";
+import { amend, isPrimary, raiseDefaultMinimum } from "./core/steps.ts";
 import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
@@ -298,6 +299,7 @@ export class HeldVolume {
     await conversions.idle(signal);
     const { wanted } = mount.value.mirroring!;
     if (wanted === 1) return undefined;
+    const awaitsMinimum = awaitsDefaultMinimum(mount.value.mirroring);
     const problem = (reason: string) => {
       const count = mirrorsInSync(mount.value).length + 1;
       return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the missing ones as soon as possible: ${reason}`;
@@ -310,6 +312,7 @@ export class HeldVolume {
     if (!hasImage(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
     try {
       await repairs.complete({ signal });
+      if (awaitsMinimum) await mount.change(raiseDefaultMinimum(mount.primary));
     } catch (error) {
       signal.throwIfAborted();
       return problem(repairs.problem ?? reasonOf(error));

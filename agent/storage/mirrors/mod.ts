@@ -134,7 +134,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
         set: changes("operate", "name", "copies", "minCopies", "sizeBytes", "snapshots"),
         compare: changes("operate", "name"),
         getDefault: READ,
-        setDefault: changes("admin", "copies"),
+        setDefault: changes("admin", "copies", "minCopies"),
       },
     })],
     peerApis: [
@@ -143,7 +143,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
         recorded: {
           set: { fields: ["name"] },
           compare: { fields: ["name"] },
-          setDefault: { fields: ["copies"] },
+          setDefault: { fields: ["copies", "minCopies"] },
         },
       }),
       peerApi(CopyService, {
@@ -262,6 +262,7 @@ function mirroredVolumes(
     check: (request) => settings.check(request),
     checkRoom: (request) => settings.checkRoom(request),
     byDefault: () => settings.byDefault,
+    minByDefault: () => settings.defaultChoice.minCopies,
     configure: (request, signal) => settings.configure(request, signal),
     convertEarly: (request, signal) => settings.convertEarly(request, signal),
     async open(name) {

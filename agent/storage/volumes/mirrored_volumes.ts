@@ -114,6 +114,8 @@ export interface MirroredVolumes {
   checkRoom(request: PlannedCopies & { neededBytes: number }): Promise<void>;
   /** Returns the default number of copies for new volumes whose workloads request no number. */
   byDefault(): number;
+  /** Returns the `min_copies` of those volumes, or 0 if the cluster has set none. */
+  minByDefault(): number;
   /**
    * Applies the mirror settings of a workload that is about to be created. This node must be the primary of
    * its volumes.

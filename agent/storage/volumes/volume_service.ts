@@ -37,6 +37,7 @@ import {
   mirrorWarnings,
   wantsImage,
 } from "./core/mirroring.ts";
+import { hasDefaultMinimum, hasSpare } from "./core/spare.ts";
 import { reachOf } from "./core/node_reach.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
@@ -350,7 +351,12 @@ function mirrorFields(
   const { wanted, copies } = register.mirroring;
   const reach = reachOf(nodes);
   return {
-    ...(wanted > 1 || isMirrored(register)) && { wantedCopies: wanted, minCopies: minCopiesOf(register) },
+    ...(wanted > 1 || isMirrored(register)) && {
+      wantedCopies: wanted,
+      minCopies: minCopiesOf(register),
+      hasSpare: hasSpare(register.mirroring),
+      hasDefaultMinimum: hasDefaultMinimum(register.mirroring),
+    },
     snapshots: hasImage(register),
     capacityBytes: BigInt(capacityOf(register.mirroring)),
     grows: growsByItself(register),

@@ -137,6 +137,7 @@ function details(
     ...mergeSentences(troubles),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
+    ...(application.minCopies > 0 ? [`deployed with --min-copies ${application.minCopies}`] : []),
     ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
     // The status summary already names the moves that are blocked.
     ...application.pendingMoves.filter((text) => !situation.includes(text)),
@@ -186,8 +187,20 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
 }
 
 function appJson(
-  { name, revision, status, problem, troubles, services, revisions, urls, copies, home, pendingMoves }:
-    AppState,
+  {
+    name,
+    revision,
+    status,
+    problem,
+    troubles,
+    services,
+    revisions,
+    urls,
+    copies,
+    minCopies,
+    home,
+    pendingMoves,
+  }: AppState,
 ) {
   return {
     name,
@@ -198,6 +211,7 @@ function appJson(
     pendingMoves: pendingMoves.length > 0 ? pendingMoves : undefined,
     urls,
     copies: copies || undefined,
+    minCopies: minCopies || undefined,
     home: home && {
       node: home.node,
       folders: home.folders.map(({ folder, holder, absence }) => ({

@@ -59,6 +59,7 @@ function requestJson(
     recreated: options.recreated,
     backup: options.backup,
     copies: options.copies,
+    minCopies: options.minCopies,
     pullPolicy: options.pull,
     keepsBuilds: options.build === false,
     dryRun: options.dryRun,

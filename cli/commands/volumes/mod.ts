@@ -113,22 +113,22 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
     onlyFlag(
       parsed(
         "--copies <count>",
-        "number of nodes that keep an up-to-date copy of the volume, 1 to 3",
+        "number of copies, 1 to 3; without --min-copies, 2 copies get a spare on a third node",
+        parseCopies,
+      ),
+    );
+  const minCopies = () =>
+    onlyFlag(
+      parsed(
+        "--min-copies <count>",
+        "copies that must have each write (default 2), with no spare; with 1, a node's failure can lose writes",
         parseCopies,
       ),
     );
   clientCommand(volume, "set").description("change a volume's mirroring, snapshots or size limit")
     .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(copies())
-    .addOption(
-      onlyFlag(
-        parsed(
-          "--min-copies <count>",
-          "block writes to the volume while fewer than this many copies are in sync",
-          parseCopies,
-        ),
-      ),
-    )
+    .addOption(minCopies())
     .addOption(
       onlyFlag(
         new Option(
@@ -153,6 +153,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
     .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
   clientCommand(volume, "default").description("show or set how many nodes keep a copy of each new volume")
     .addOption(copies())
+    .addOption(minCopies())
     .addOption(jsonOption())
     .action(async (options) => finish(await (await load()).volumeDefault(options, io)));
 }

@@ -307,9 +307,12 @@ function copyLines(volumes: readonly Volume[]): string[] {
   const statesOf = ({ copies }: Volume) => copies.map(({ node, state }) => `${node} ${state}`).sort();
   const warnings = volumes.flatMap(({ name, warnings }) => warnings.map((text) => ({ name, text })));
   return [
-    ...groupSimilar(images, (each) => `${each.wantedCopies} ${each.minCopies} ${statesOf(each)}`).map(
+    ...groupSimilar(
+      images,
+      (each) => `${each.wantedCopies} ${each.hasSpare} ${each.minCopies} ${statesOf(each)}`,
+    ).map(
       (same) => {
-        const [{ name, copies, wantedCopies, minCopies }] = same;
+        const [{ name, copies, wantedCopies, minCopies, hasSpare }] = same;
         const isOne = same.length === 1;
         const sizes = new Set(
           same.map(({ grows, capacityBytes }) =>
@@ -325,7 +328,8 @@ function copyLines(volumes: readonly Volume[]): string[] {
           )
           : statesOf(same[0]);
         const minimum = minCopies > 1 ? `, writes need ${minCopies}` : "";
-        return `${who} (${wantedCopies} copies${size}${minimum}): ${states.join(", ") || "not mirrored yet"}`;
+        const count = hasSpare ? `${wantedCopies - 1} copies and a spare` : `${wantedCopies} copies`;
+        return `${who} (${count}${size}${minimum}): ${states.join(", ") || "not mirrored yet"}`;
       },
     ),
     ...mergeSentences(
@@ -378,6 +382,8 @@ function volumeJson(
     ...(rest.wantedCopies > 0 && {
       wantedCopies: rest.wantedCopies,
       minCopies: rest.minCopies || 1,
+      hasSpare: rest.hasSpare || undefined,
+      hasDefaultMinimum: rest.hasDefaultMinimum || undefined,
       capacityBytes: Number(rest.capacityBytes),
       grows: rest.grows,
       copies: rest.copies.map(({ node, state, progress }) => ({

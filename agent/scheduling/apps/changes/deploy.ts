@@ -21,7 +21,8 @@ import {
   checkTakeOver,
   refusal,
 } from "../check_application.ts";
-import { type Undeclared, undeclaredOf } from "../core/copies.ts";
+import type { CopiesChoice } from "../../../storage/mirrors/core/mirror_settings.ts";
+import { choiceAfter, type Undeclared, undeclaredOf } from "../core/copies.ts";
 import { mergeServices, orphanProblem, sideJobs } from "../merge.ts";
 import { withTakenImage } from "../core/take_over.ts";
 import type { ChoiceRequest } from "../image_choice.ts";
@@ -36,6 +37,8 @@ export interface DeployOptions
   extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
   /** Number of copies for the volumes of services that do not declare one. See `DeployRequest.copies`. */
   copies?: number;
+  /** See `DeployRequest.min_copies`. */
+  minCopies?: number;
   pullPolicy?: string;
   /**
    * Names of the services to deploy; the others stay as they are. If the list is empty, the whole application
@@ -69,7 +72,8 @@ export class Deployer {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, copies = 0, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
+    { backup, copies = 0, minCopies = 0, pullPolicy = "", only = [], recreated = [], ...options }:
+      DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
@@ -77,9 +81,10 @@ export class Deployer {
       ...withTakenImage(service, options.takeOver),
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
+      declaredMinCopies: undefined,
       isListed: options.mayLackLabels ? undefined : true,
     }));
-    checkCopies(copies);
+    checkCopies(copies, minCopies);
     checkTokenSources(application.sources, { client: options.client, action });
     checkProject(application.project, action);
     checkImages(application, action);
@@ -118,7 +123,7 @@ export class Deployer {
         folders: application.folders,
         sources: application.sources ?? create(MountSourcesSchema),
         backup: backup ?? this.#rememberedBackup(name, baseOf(current)),
-        copies: copies || remembered,
+        ...choiceAfter(remembered, { copies, minCopies }),
         cause: [merge === undefined ? "deploy" : "up", ...only].join(" "),
         policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
         isRenewed: (service) => recreated.includes(service),
@@ -130,7 +135,7 @@ export class Deployer {
    * Returns the number of copies and the backup policy that the application's next deployment gets if it
    * specifies neither.
    */
-  protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
+  protection(name: string, undeclared: Undeclared): CopiesChoice & { backup?: BackupPolicy } {
     const before = baseOf(currentOf(name, { ...this.#options, action: `deploy "${name.slice(0, 64)}"` }));
     // Add the volumes behind the application's managed directories. The client does not list them, because it
     // makes this call before it translates bind mounts to volumes.
@@ -138,7 +143,7 @@ export class Deployer {
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
     const volumes = [...undeclared.volumes, ...managed.map(({ mount }) => mount!.source)];
     return {
-      copies: new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
+      ...new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
       backup: this.#rememberedBackup(name, before),
     };
   }

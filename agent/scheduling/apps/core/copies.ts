@@ -1,16 +1,34 @@
 /**
  * Rules for an application's `--copies` setting: the number of copies for the volumes of services that do not
  * declare their own. Each revision stores the setting and the next revision inherits it, because a forgotten
- * flag must neither replace the services nor leave new volumes without a mirror.
+ * flag must neither replace the services nor leave new volumes without a mirror. The same holds for
+ * `--min-copies`.
  *
  * @module
  */
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { Mirroring } from "../../../storage/volumes/core/register.ts";
+import type { CopiesChoice } from "../../../storage/mirrors/core/mirror_settings.ts";
 import { isSameTemplate } from "./releases.ts";
 
-type Settings = Pick<Mirroring, "wanted" | "requested">;
+type Settings = Pick<Mirroring, "wanted" | "requested" | "requestedMin">;
+
+/**
+ * Returns an application's settings after a deployment with the flags `given`. `--copies` alone returns to the
+ * default minimum.
+ */
+export function choiceAfter(before: CopiesChoice, given: CopiesChoice): CopiesChoice {
+  return given.copies > 0 ? given : { copies: before.copies, minCopies: given.minCopies || before.minCopies };
+}
+
+/** Infers an application's `--min-copies` setting like {@linkcode copiesOfVolumes}, if that finds a setting. */
+export function minCopiesOfVolumes(volumes: readonly Settings[]): number {
+  const requested = volumes.at(0)?.requestedMin ?? 0;
+  const isCommon = volumes.every(({ requestedMin }) => requestedMin === requested);
+  return isCommon && copiesOfVolumes(volumes) > 0 ? requested : 0;
+}
 
 /**
  * Infers an application's `--copies` setting from the existing volumes of the services that declare no
@@ -29,6 +47,8 @@ interface CopiesOptions {
    * no setting.
    */
   copies: number;
+  /** The application's `--min-copies` setting, if it has one. */
+  minCopies?: number;
   /** The services of earlier revisions whose replicas could be kept, in order of preference. */
   earlier: readonly ServiceRelease[];
   /**
@@ -45,12 +65,16 @@ interface CopiesOptions {
  */
 export function withCopies(
   services: readonly Service[],
-  { copies, earlier, volumesOf }: CopiesOptions,
+  { copies, minCopies = 0, earlier, volumesOf }: CopiesOptions,
 ): Service[] {
   return services.map((service) => {
-    const asking = (volumeCopies: number) => ({
+    const declaredMin = declaredMinCopies(service);
+    const asking = (
+      { volumeCopies, volumeMinCopies }: Pick<VmSpawnRequest, "volumeCopies" | "volumeMinCopies">,
+    ) => ({
       ...service,
-      template: { ...service.template!, volumeCopies },
+      declaredMinCopies: volumeMinCopies === declaredMin ? undefined : declaredMin,
+      template: { ...service.template!, volumeCopies, volumeMinCopies },
     });
     // `declaredCopies` is undefined for a service that was converted from a standalone workload. It is then
     // unknown whether the service's number of volume copies was set explicitly, so use the larger of that
@@ -58,12 +82,19 @@ export function withCopies(
     const count = service.declaredCopies === undefined
       ? Math.max(service.template!.volumeCopies, copies)
       : service.declaredCopies || copies;
+    const minimum = declaredMin || (count === 1 ? 0 : Math.min(minCopies, count || minCopies));
     const same = earlier.find(({ service: before }) =>
-      before!.name === service.name && isSameTemplate(before!, asking(before!.template!.volumeCopies))
+      before!.name === service.name && isSameTemplate(before!, asking(before!.template!))
     );
-    const isMoot = same !== undefined &&
-      (count === 0 || volumesOf(same)?.every(({ wanted }) => count === 1 && wanted === 1));
-    return asking(isMoot ? same.service!.template!.volumeCopies : count);
+    if (same === undefined) return asking({ volumeCopies: count, volumeMinCopies: minimum });
+    const before = same.service!.template!;
+    const volumes = volumesOf(same);
+    const isMoot = count === 0 || volumes?.every(({ wanted }) => count === 1 && wanted === 1);
+    const isMinimumMoot = volumes?.length === 0 && before.volumeMinCopies <= (count || Infinity);
+    return asking({
+      volumeCopies: isMoot ? before.volumeCopies : count,
+      volumeMinCopies: isMinimumMoot ? before.volumeMinCopies : minimum,
+    });
   });
 }
 
@@ -72,17 +103,23 @@ export function declaredCopies(service: Service): number {
   return service.declaredCopies ?? service.template!.volumeCopies;
 }
 
+/** Returns the `min_copies` that a service declares, or 0 if it declares none. */
+export function declaredMinCopies(service: Service): number {
+  return service.declaredMinCopies ?? service.template!.volumeMinCopies;
+}
+
 /**
  * Returns whether a revision already declares these numbers of volume copies, both for the application and
  * for each service.
  */
 export function isSameCopies(
   revision: AppRevision,
-  { services, copies = 0 }: { services: readonly Service[]; copies: number | undefined },
+  { services, copies = 0, minCopies }: Partial<CopiesChoice> & { services: readonly Service[] },
 ): boolean {
-  const declared = new Map(services.map((service) => [service.name, declaredCopies(service)]));
-  return (revision.copies ?? 0) === copies &&
-    revision.services.every(({ service }) => declaredCopies(service!) === declared.get(service!.name));
+  const choiceOf = (service: Service) => `${declaredCopies(service)} ${declaredMinCopies(service)}`;
+  const declared = new Map(services.map((service) => [service.name, choiceOf(service)]));
+  return (revision.copies ?? 0) === copies && revision.minCopies === minCopies &&
+    revision.services.every(({ service }) => choiceOf(service!) === declared.get(service!.name));
 }
 
 /**

@@ -87,6 +87,7 @@ export function partialRevision(
     // volume copies, leave the number unset, because either value would later change the copies of the other
     // revision's volumes.
     copies: target.copies === serving.copies ? target.copies : undefined,
+    minCopies: target.minCopies === serving.minCopies ? target.minCopies : undefined,
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);
   const isOfOthers = (id: string) => !ids.includes(id);

@@ -18,7 +18,7 @@ import {
 import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
-import { declaredCopies } from "./copies.ts";
+import { declaredCopies, declaredMinCopies } from "./copies.ts";
 import { AFTER_EXIT_FIELD, becomesFinal } from "./final_exits.ts";
 import { replicaCount } from "./releases.ts";
 
@@ -245,6 +245,7 @@ function declared({ services }: AppRevision): ServiceRelease[] {
       ...service.template!,
       backup: service.declaredBackup,
       volumeCopies: declaredCopies(service),
+      volumeMinCopies: declaredMinCopies(service),
     };
     const settings = { ...service, template, isListed: undefined, exitIsFinal: false };
     return { ...release, replicaIds: [], nodes: [], service: settings };

@@ -15,7 +15,7 @@ import { importVolume } from "../../volumes/volume.ts";
 import { hasTag } from "../../../../runtime/lib/error_tags.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
-import { copiesOf, protectionOf } from "../deployment/protection.ts";
+import { copiesOf, minCopiesOf, protectionOf } from "../deployment/protection.ts";
 import type { RequiredSpace } from "./required_space.ts";
 
 /** The planned copy of a directory into a volume. */
@@ -28,7 +28,7 @@ export interface Transfer extends CopiedDirectory {
    */
   readonly isDirect: boolean;
   /** Mirroring and snapshot settings of the new volume; see `PrecopyRequest`. */
-  readonly settings: { copies: number; minCopies: number; snapshots: boolean };
+  readonly settings: { copies: number; minCopies: number; snapshots: boolean; joins: string[] };
 }
 
 /**
@@ -48,7 +48,7 @@ export async function planTransfers(
       ...requestedVolumes(each.template!),
       ...each.name === slot?.service.name ? [volume] : [],
     ];
-    const { members } = groupWith([volume], application.services, volumesOf);
+    const { members, volumes } = groupWith([volume], application.services, volumesOf);
     const templates = members.map(({ template }) => template!);
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
@@ -57,7 +57,8 @@ export async function planTransfers(
       // together share their number of copies, so an explicit 1 would remove the mirrors of the services'
       // other volumes.
       copies: copies > 1 ? copies : 0,
-      minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
+      minCopies: Math.max(0, ...members.map((service) => minCopiesOf(service, wanted))),
+      joins: volumes.filter((name) => name !== volume),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
     };
     return { ...directory, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
@@ -76,9 +77,11 @@ export async function requireSpace(
   },
 ): Promise<void> {
   for (const [node, all] of Map.groupBy(transfers, ({ to }) => to)) {
-    const volumes = all.map(({ sizeBytes, isDirect, settings: { copies } }) => ({
+    const volumes = all.map(({ sizeBytes, isDirect, settings: { copies, minCopies, joins } }) => ({
       sizeBytes,
       copies,
+      minCopies,
+      joins,
       isDirect,
     }));
     await requiredSpace.require(node, { volumes, signal: interrupt.signal }).catch((error) => {

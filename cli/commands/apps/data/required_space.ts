@@ -5,6 +5,9 @@ import type { Api } from "../../../client/mod.ts";
 export interface NewVolume {
   sizeBytes: number;
   copies?: number;
+  minCopies?: number;
+  /** Names of the other volumes of its group. */
+  joins?: string[];
   /**
    * Whether the volume's node copies the data straight from one of its own directories, so that the client
    * need not upload it; see `PlannedVolume.is_direct`.

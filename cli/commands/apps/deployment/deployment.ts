@@ -34,6 +34,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
   forceRecreate?: true;
   backup?: BackupFields;
   copies?: number;
+  minCopies?: number;
   /**
    * Whether to migrate the project from Docker. False means deliberately starting without the data that is in
    * Docker.

@@ -23,6 +23,7 @@ export interface Preparation extends DeployFields {
   /** Names of the services to deploy. Empty means all services. */
   services?: string[];
   copies?: number;
+  minCopies?: number;
   /**
    * Host paths of bind mounts that the command will create or allow before it deploys, so that the validation
    * need not find them yet. See `DeployRequest.pending_paths`.
@@ -60,6 +61,7 @@ export async function validate(
           pullPolicy,
           keepsBuilds,
           copies,
+          minCopies: preparation.minCopies,
           takeOver,
           onlyConverts,
           pendingPaths: preparation.pendingPaths,

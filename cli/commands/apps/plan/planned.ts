@@ -67,6 +67,7 @@ export function attemptOf<P extends Planned>(planned: P): P & Attempt {
     recreated,
     backup: options.backup,
     copies: options.copies,
+    minCopies: options.minCopies,
     pullPolicy: migration?.pullPolicy ?? options.pull,
     keepsBuilds: options.build === false && !options.fromDocker,
     takeOver: migration?.takeOver,
