@@ -145,6 +145,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         keepsBuilds,
         backup,
         copies,
+        minCopies,
         mayLackLabels: application.project !== undefined && !context.requestHeader.has(ALL_LABELS_HEADER),
       };
       const protectionsBefore = rollouts.protections.wanted(application.name);

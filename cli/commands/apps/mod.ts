@@ -184,7 +184,16 @@ function deployCommand(program: Command, name: "up" | "deploy") {
       onlyFlag(
         parsed(
           "--copies <count>",
-          "mirror each volume on 2 or 3 nodes; this stays on until --copies 1",
+          "keep 2 copies of each volume and a spare, or 3 copies; this stays on until --copies 1",
+          parseCopies,
+        ),
+      ),
+    )
+    .addOption(
+      onlyFlag(
+        parsed(
+          "--min-copies <count>",
+          "copies that must have each write (default 2), with no spare; with 1, a node's failure can lose writes",
           parseCopies,
         ),
       ),

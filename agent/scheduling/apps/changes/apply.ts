@@ -147,7 +147,7 @@ export class ChangeApplier {
     revision.sharedData = sharedData;
     revision.plannedNodes = plannedNodes;
     revision.forcedOrders = forcedOrders;
-    plan.notes.push(...paceNotes(revision, changes));
+    plan.notes.push(...paceNotes(revision, changes), ...new AppCopies(name, this.#options).locate(revision));
     plan.details.push(...workerDetails(revision, changes));
     plan.volumeNodes = volumeNodes;
     plan.warnings.push(...warnings);

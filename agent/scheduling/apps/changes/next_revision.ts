@@ -60,12 +60,14 @@ export function nextRevision(
   const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? baseOf(current)?.backup;
   const asked = next.copies ?? baseOf(current)?.copies;
   const copies = asked === 1 ? 0 : asked;
+  const minCopies = asked === 1 ? undefined : (next.minCopies ?? baseOf(current)?.minCopies) || undefined;
   const bases = current?.bases ?? [];
   const earlier = bases.flatMap((base) => base.services);
   const isDeployed = (service: string) => next.deployed !== undefined && next.isChosen?.(service) !== false;
   const configured = withFinalExits(withBackups(named, backup), { earlier, isDeployed });
   const services = new AppCopies(name, context).apply(configured, {
     copies: asked ?? 0,
+    minCopies,
     earlier: [...earlier, ...current?.survivors ?? []],
   });
   const ended = new Set(
@@ -134,7 +136,7 @@ export function nextRevision(
   }
   const isCurrent = current !== undefined && bases[0] === current.revision &&
     isSameBackups(current.revision, { services, backup }) &&
-    isSameCopies(current.revision, { services, copies });
+    isSameCopies(current.revision, { services, copies, minCopies });
   const changes = changesBetween(current?.revision.services ?? [], releases);
   if (isCurrent && isNoChange(changes)) {
     return { revision: current.revision, key: current.key, contents, project, isNew: false };
@@ -148,6 +150,7 @@ export function nextRevision(
     cause,
     backup,
     copies,
+    minCopies,
     contentKey,
     project: project ? `content/${name}/${project.digest}` : earlierProject,
     followsNodes,

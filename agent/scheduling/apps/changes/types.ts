@@ -36,7 +36,9 @@ import type { Preflight } from "../preflight.ts";
 import type { ExternalVolumesOptions } from "./external_volumes.ts";
 
 export interface AppChangesOptions
-  extends Pick<AppCopiesOptions, "defaultCopies">, Pick<ExternalVolumesOptions, "volumes"> {
+  extends
+    Pick<AppCopiesOptions, "defaultCopies" | "defaultMinCopies">,
+    Pick<ExternalVolumesOptions, "volumes"> {
   images: Pick<Images, "declaredVolumes">;
   store: AppStore;
   view: Pick<AppsView, "liveNodes">;
@@ -158,6 +160,8 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    * back to plain ones, and 0 leaves the volumes unchanged.
    */
   copies?: number;
+  /** New `min_copies` for the services that do not declare their own. Zero removes the setting. */
+  minCopies?: number;
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
