@@ -118,6 +118,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         keepsBuilds,
         backup,
         copies,
+        minCopies,
         services,
         recreated,
         takeOver,
