@@ -9,6 +9,7 @@ import {
   type RolloutEvent,
   type ServiceSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -62,4 +63,64 @@ Deno.test("a service without a restart policy runs once, from its next deploy on
     engine.exit(stateOf(name).id, 1);
     await until(`${name} has failed`, () => stateOf(name).status === "failed");
   }
+});
+
+Deno.test("a single worker stops before its successor starts, and a server does not", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const { nodes } = cluster;
+  const apps = clientOf(nodes[0], AppService);
+  const admin = clientOf(nodes[0], ClusterAdminService);
+  const settings: Record<string, [template: object, settings?: object]> = {
+    cron: [{}],
+    eager: [{}, { startFirst: true }],
+    port: [{ ports: { 8080: 80 } }],
+    labeled: [{ labels: { "traefik.enable": "true" } }],
+    listening: [{}],
+  };
+  const images = [...Object.keys(settings), "spawned"].map((name) => `${name}:1`);
+  /** The images of which a container has started while another one was running. */
+  const overlapped = new Set<string>();
+  for (const { engine } of nodes) {
+    engine.onExec = withoutShell();
+    for (const image of images) if (image !== "listening:1") engine.workerImages.add(image);
+    const create = engine.create.bind(engine);
+    engine.create = async (spec, options) => {
+      const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+      if (all.some(({ image, status }) => image === spec.image && status === "running")) {
+        overlapped.add(spec.image);
+      }
+      return await create(spec, options);
+    };
+  }
+  const deploy = (version: number) => {
+    const services = Object.keys(settings).map((name) =>
+      service(name, { ...settings[name][0], env: [`VERSION=${version}`] }, settings[name][1])
+    );
+    return planOf(apps.deploy({ application: { name: "shop", services } }));
+  };
+  const instanceOf = (name: string) =>
+    nodes[0].running.cluster.core.list().find(({ workload }) =>
+      workload.sourceRequest!.imageRef === `${name}:1`
+    )!;
+  await deploy(1);
+
+  await t.step("in a move", async () => {
+    const { template } = service("spawned");
+    await nodes[0].call("cluster.services.api.ClusterService/Spawn", template);
+    await until("it is listed", () => instanceOf("spawned"));
+    const moves = ["cron", "eager", "listening", "spawned"].map((name) =>
+      Array.fromAsync(admin.move({ id: instanceOf(name).workload.id, minUptimeMs: 1 }))
+    );
+    await Promise.all(moves);
+    assert.deepEqual([...overlapped].sort(), ["eager:1", "listening:1"]);
+    overlapped.clear();
+  });
+  await t.step("in an update, also off a cordoned node", async () => {
+    const { nodeName } = instanceOf("cron");
+    await admin.cordon({ node: nodeName, cordoned: true });
+    const { details } = await deploy(2);
+    assert.deepEqual(details, ["cron receives no traffic, so it stops before its successor starts"]);
+    assert.deepEqual([...overlapped].sort(), ["eager:1", "labeled:1", "listening:1", "port:1"]);
+    assert.notEqual(instanceOf("cron").nodeName, nodeName);
+  });
 });
