@@ -99,7 +99,7 @@ export function stopInPlace(
       throw error;
     }
     try {
-      await context.options.volumes.flush?.(workload.spec.mounts, context.closing.signal);
+      await context.options.volumes.flush(workload.spec.mounts, context.closing.signal);
     } finally {
       if (workload.phase !== "stopping") {
         enterStopped(context, workload);

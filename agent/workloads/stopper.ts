@@ -70,7 +70,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
       const onExit = () => releaseDependencies(context, workload);
       await engine.remove(id, { graceMs, onExit, signal: context.closing.signal });
       // A replaced instance's mirrors may belong to its successor already, and then accept no writes.
-      if (options.replaced === undefined) await volumes.flush?.(workload.spec.mounts, context.closing.signal);
+      if (options.replaced === undefined) await volumes.flush(workload.spec.mounts, context.closing.signal);
       if (workload.record.takenFrom !== undefined) await withdrawVolumes(context, workload);
       await removeVolumesOfRun(context, workload);
     });

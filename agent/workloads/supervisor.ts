@@ -220,7 +220,7 @@ export class Supervisor {
       await engine.setLabels(id, encodeState(record));
       await engine.retire(id, { signal });
       // Whoever waits for a job takes its end as proof that its results are stored.
-      if (spec.job !== undefined) await volumes.flush?.(spec.mounts, signal);
+      if (spec.job !== undefined) await volumes.flush(spec.mounts, signal);
     } finally {
       ended.abort();
     }

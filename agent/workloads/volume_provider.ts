@@ -41,7 +41,7 @@ export interface VolumeProvider {
    * Resolves once all in-sync copies of mirrored volumes have what was written through these mounts. Throws
    * `unavailable` if that makes no progress.
    */
-  flush?(mounts: readonly ContainerMount[], signal: AbortSignal): Promise<void>;
+  flush(mounts: readonly ContainerMount[], signal: AbortSignal): Promise<void>;
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */
   areMirrored(mounts: readonly ContainerMount[]): boolean;
   /** Returns a notice for each of these volumes that was restored from a backup. */

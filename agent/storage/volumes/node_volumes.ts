@@ -36,6 +36,7 @@ import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring } from "./core/register.ts";
+import { writtenVolumes } from "./written_volumes.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/managed_directories/store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
@@ -238,6 +239,15 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await requireAll(volumeNames(mounts));
     await requireAll(await this.#restOfGroup(mounts));
     await requirePaths(mounts, this.#options);
+  }
+
+  async flush(mounts: readonly ContainerMount[], signal: AbortSignal): Promise<void> {
+    const { copies, copies: { mirrors } } = this;
+    if (mirrors === undefined || !copies.hasJoined) return;
+    const directories = copies.cluster.registers.records.homes.all()
+      .filter(({ nodeId }) => nodeId === this.#options.nodeId).flatMap(({ folders }) => folders);
+    const names = await writtenVolumes(mounts, directories);
+    await allDone(names.map((name) => mirrors.images.flush(name, signal)));
   }
 
   /**
@@ -537,10 +547,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async giveUp({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { cluster, cluster: { registers } } = this.copies;
-    const { nodeId } = this.#options;
+    const { nodeId, nowMs } = this.#options;
     const after = await registers.change(
       registers.records.get(id)!,
-      (current) => current.holder === nodeId ? remove(current, nodeId)(current) : undefined,
+      (current) =>
+        current.holder === nodeId
+          ? { ...remove(current, nodeId)(current)!, givenUpAtMs: nowMs() }
+          : undefined,
     );
     if (after.holder !== "") {
       const reason = `it is on node "${after.holderName}" now`;
