@@ -185,6 +185,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     for (const { identity } of [n1, n3]) {
       const store = n2.running.network.client(RepositoryService, identity.nodeId);
       for (const { repository, backups } of (await store.listCatalogs({ volume: id })).catalogs) {
+        assert.deepEqual(backups.map(({ isManual }) => isManual), [true, false]);
         await store.changeCatalog({ repository, lost: [backups.at(-1)!.snapshot] });
       }
     }

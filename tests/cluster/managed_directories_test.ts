@@ -181,6 +181,22 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     assert.match(await cache.cli("volume list"), /cache\.db\.\.cache .*only backups/);
   });
 
+  await step("backup stores its restore point, and fails until a bind mount is excluded", async () => {
+    await using blog = projectOn(n1, "blog");
+    blog.define({ web: ["/rows", "./uploads:/uploads"] });
+    write(`${blog.cwd}/photos/1`, "photo");
+    Deno.symlinkSync("photos", `${blog.cwd}/uploads`);
+    await blog.cli("up --yes");
+    Deno.mkdirSync(`${n1.dataDir}/volumes/blog.web..rows/data`, { recursive: true });
+    const [, path] = /is stored, but it lacks the files in (\S+)\.$/m.exec(
+      await blog.cli("backup", refused),
+    )!;
+    assert.equal(JSON.parse(await blog.cli("backup list --json")).length, 1);
+    await blog.cli(`up --yes --exclude-folder ${path}`);
+    await blog.cli("backup");
+    await blog.cli("down --volumes");
+  });
+
   await step("the plan says that a folder without a mounted path gets no protection", async () => {
     await using feed = projectOn(n1, "feed");
     const line =

@@ -108,7 +108,7 @@ export class Site implements AsyncDisposable {
       name: "shop",
       services: { db: { image, command, volumes: ["data:/data"], stop_signal: "SIGKILL" } },
       volumes: { data: { "x-hypercore": { copies: 2, size: "48m" } } },
-    }, ["--backup", `every=${BACKUP_HOURS}h,keep=3`]);
+    }, ["--backup", `every=${BACKUP_HOURS}h,keep=3,keep-daily=0`]);
     await this.sh("cp /photo /data && touch /data/prices && sync -f /data");
     await this.release(0);
     await this.agent.spawn(

@@ -63,4 +63,27 @@ Deno.test("a damaged offsite target is repaired, or its status fails", async (t)
     await run("offsite backup");
     await run("offsite status");
   });
+  await t.step("a file lost from snapshots/ fails the status", async () => {
+    const snapshots = () =>
+      new Set(Array.from(Deno.readDirSync(`${target.url}/snapshots`), ({ name }) => name));
+    await run("offsite set --keep 3");
+    // A backup has two snapshots: that of the volume, and then its description.
+    for (
+      const [index, reason] of [[0, /the backup of \S+ lacks a volume/], [
+        1,
+        /and earlier backups with them/,
+      ]] as const
+    ) {
+      const before = snapshots();
+      await run("offsite backup");
+      const added = [...snapshots().difference(before)].map((name) => `${target.url}/snapshots/${name}`);
+      await Deno.remove(
+        added.sort((a, b) => Deno.statSync(a).mtime!.getTime() - Deno.statSync(b).mtime!.getTime())[index],
+      );
+      await run("offsite backup");
+      assert.match(await run("offsite status", 1), reason);
+    }
+    await backUpAndRestore();
+    await run("offsite status");
+  });
 });

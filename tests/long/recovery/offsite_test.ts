@@ -225,9 +225,13 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await write(fresh, "shop_db", "row 3");
     await n1[Symbol.asyncDispose]();
     for (const path of dataFiles(`${lab.target.dir}/backups`)) await Deno.remove(path);
+    const progress = () => fresh.running.offsiteRecords.progress(lab.target);
+    const { label } = progress();
     lab.clockMs += FIRST_BACKUP_MS;
-    const isDone = () => fresh.running.offsiteRecords.progress(lab.target).backupsAtMs.length === 1;
-    await until("a new backup has replaced the old ones", isDone, 5 * DEADLINE_MS);
+    await until("there is a periodic backup", () => progress().label !== label, 5 * DEADLINE_MS);
+    // Only a manual backup displaces the earlier manual ones.
+    await lab.json(fresh, "offsite backup");
+    assert.equal(progress().backupsAtMs.length, 1);
     assert.equal((await lab.json(fresh, "offsite status")).late, false);
     await lab.refuses(fresh, `offsite restore shop_db --at ${first}`, /all its offsite backups are newer/);
     const { name } = await lab.json(fresh, "offsite restore shop_db");

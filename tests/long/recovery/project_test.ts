@@ -149,9 +149,10 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
 
   await chapter("the guide's commands read a copy without any agent", async () => {
     await typed(first, `mkdir /srv/notes; cd /srv/notes; echo '${PLAIN}' >compose.yaml; hypercore up -d`);
-    await typed(
-      first,
-      `mkdir ${dir}/offsite; hypercore backup offsite set ${dir}/offsite >${dir}/key; hypercore backup offsite backup`,
+    await typed(first, `mkdir ${dir}/offsite; hypercore backup offsite set ${dir}/offsite >${dir}/key`);
+    await assert.rejects(
+      typed(first, "hypercore backup offsite backup"),
+      /is stored, but it lacks these paths/,
     );
     await untilInSync();
     const [{ copies }] = await volumesOn(first.agent);
