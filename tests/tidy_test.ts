@@ -287,7 +287,6 @@ Deno.test("commands read the files of a project only through openPath", () => {
     "cli/commands/migration/docker/shares.ts",
     "cli/commands/migration/from_docker/left_mounts.ts",
     "cli/commands/migration/from_docker/survey.ts",
-    "cli/compose/project_path.ts",
   ]);
 });
 

@@ -2,8 +2,8 @@ import { basename, dirname, resolve } from "node:path";
 import { isOwnVariable } from "../options/settings.ts";
 import { printable } from "../output/mod.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
-import { isLink, statOf } from "./local_files.ts";
-import { openPath, type ResolvedPath } from "./project_path.ts";
+import { statOf } from "./local_files.ts";
+import { isLink, openPath, type ResolvedPath } from "../../runtime/files/resolved_paths.ts";
 import type { Project } from "./service/service_draft.ts";
 import type { BuildInput, ImageBuild } from "./types.ts";
 import {

@@ -1,12 +1,10 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
-import { MAX_CONTENTS } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENT_BYTES, MAX_CONTENTS } from "../../agent/scheduling/apps/core/limits.ts";
 import { type ContentFile, ContentFileSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_CONTENT_BYTES, MAX_CONTENTS_BYTES } from "./limits.ts";
-
-/** Owner and permissions of a file in a container. */
-export type FileAccess = Pick<ContentFile, "uid" | "gid" | "mode">;
+import type { FileAccess } from "../../agent/scheduling/apps/home_node/path_contents.ts";
+import { MAX_CONTENTS_BYTES } from "./limits.ts";
 
 /** Collects the file contents that are sent with an application, deduplicated by digest. */
 export class Contents {
@@ -53,14 +51,4 @@ export class Contents {
   get all(): Content[] {
     return [...this.#contents.values()];
   }
-}
-
-/**
- * Returns the owner and permissions that a local file gets in containers. A world-readable file is owned by
- * root, and only root can write it. Other files keep their owner and permissions.
- */
-export function accessOf({ uid, gid, mode }: Pick<Deno.FileInfo, "uid" | "gid" | "mode">): FileAccess {
-  const permissions = (mode ?? 0o644) & 0o777;
-  if ((permissions & 0o004) !== 0) return { uid: 0, gid: 0, mode: 0o444 | (permissions & 0o311) };
-  return { uid: uid ?? 0, gid: gid ?? 0, mode: permissions };
 }

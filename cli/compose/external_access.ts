@@ -1,10 +1,10 @@
 import { basename, dirname, join, resolve } from "node:path";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
-import type { FileAccess } from "./contents.ts";
+import type { FileAccess } from "../../agent/scheduling/apps/home_node/path_contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
-import { fileProblem, isLink, statOf } from "./local_files.ts";
-import { openPath, type ResolvedPath, resolvePath } from "./project_path.ts";
+import { fileProblem, statOf } from "./local_files.ts";
+import { isLink, openPath, type ResolvedPath, resolvePath } from "../../runtime/files/resolved_paths.ts";
 import type { ExternalAccess, ManagedDirectorySpec } from "./types.ts";
 
 /** Matches the paths through which a shell passes a pipe, such as /dev/stdin and /dev/fd/63. */

@@ -1,5 +1,3 @@
-import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
-
 /** Maximum size of a Compose file or variable file, in bytes. Larger files are rejected. */
 export const MAX_FILE_BYTES = 262_144;
 /** Maximum number of values in a Compose file, counted after YAML aliases are expanded. Beyond the limit, the file is refused. */
@@ -15,12 +13,6 @@ export const MAX_DEPTH = 64;
 export const MAX_FILES = 100;
 /** Maximum length of a chain of `extends` references. Beyond the limit, the file is refused. */
 export const MAX_EXTENSIONS = 32;
-/**
- * Maximum size of a file or directory archive that is sent with an application, in bytes. The agents store
- * each in a record, and records have a size limit. A larger secret or config is rejected. A larger read-only
- * bind mount is sent as an image.
- */
-export const MAX_CONTENT_BYTES = MAX_VALUE_BYTES - 4_096;
 /**
  * Maximum total size of the files sent with an application, in bytes. Leaves room for the service definitions in the same API
  * message, whose size is limited. Beyond the limit, read-only paths are sent as images, and other files are refused.

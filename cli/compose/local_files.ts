@@ -1,4 +1,4 @@
-/** Inspects the metadata of local files. File contents are read only through project_path.ts. */
+/** Inspects the metadata of local files. File contents are read only through `openPath`. */
 
 /** Returns the metadata of a file or directory, or undefined if it does not exist. */
 export function statOf(path: string): Deno.FileInfo | undefined {
@@ -7,15 +7,6 @@ export function statOf(path: string): Deno.FileInfo | undefined {
   } catch (error) {
     if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return undefined;
     throw error;
-  }
-}
-
-/** Reports whether a path is a symbolic link. */
-export function isLink(path: string): boolean {
-  try {
-    return Deno.lstatSync(path).isSymlink;
-  } catch {
-    return false; // Ignore the error here. It is reported later, when the path is opened.
   }
 }
 

@@ -24,7 +24,7 @@ import type { Api } from "../../client/mod.ts";
 import { Contents } from "../../compose/contents.ts";
 import { enteredDirectory, managedDirectories } from "../../compose/managed_directories.ts";
 import { fileProblem } from "../../compose/local_files.ts";
-import { type ResolvedPath, resolvePath } from "../../compose/project_path.ts";
+import { type ResolvedPath, resolvePath } from "../../../runtime/files/resolved_paths.ts";
 import type { ExternalAccess } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -34,7 +34,7 @@ import { grantConsent } from "../apps/consent/mod.ts";
 import { consentParagraph, reviewConsent } from "../apps/consent/review.ts";
 import { allowedLinks } from "../apps/consent/state.ts";
 import { Writers } from "../apps/consent/writers.ts";
-import { smallContent } from "../apps/mounts/content.ts";
+import { smallContent } from "../../../agent/scheduling/apps/home_node/path_contents.ts";
 import { inspectReplicas, requireMounted, staleMountsOf } from "../apps/mounts/replaced.ts";
 import type { Selection } from "./targets.ts";
 

@@ -1,5 +1,7 @@
 /** Limits and delays of applications. Each limit has a test that reaches it. */
 
+import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
+
 /**
  * Maximum number of applications in the cluster. Each has up to a dozen records, plus one per config, secret
  * or directory.
@@ -15,6 +17,12 @@ export const MAX_APP_REPLICAS = 1_024;
  * Maximum number of configs, secrets and directories that an application can include from its Compose file.
  */
 export const MAX_CONTENTS = 256;
+/**
+ * Maximum size of a file or directory archive that is sent with an application, in bytes. The agents store
+ * each in a record, and records have a size limit. A larger secret or config is rejected. A larger read-only
+ * bind mount is sent as an image.
+ */
+export const MAX_CONTENT_BYTES = MAX_VALUE_BYTES - 4_096;
 /**
  * Maximum total size of the Compose files and env files that a revision stores, including their paths, in
  * bytes.

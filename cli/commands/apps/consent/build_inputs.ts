@@ -7,7 +7,7 @@
 import { basename } from "node:path";
 import { removeAll } from "../../../../runtime/lib/files.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { type OpenedPath, openPath } from "../../../compose/project_path.ts";
+import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
 import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { extract, pack } from "../../../local_tar.ts";

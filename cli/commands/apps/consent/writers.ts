@@ -17,7 +17,7 @@ import {
 import type { Api } from "../../../client/mod.ts";
 import { managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import type { ResolvedPath } from "../../../compose/project_path.ts";
+import type { ResolvedPath } from "../../../../runtime/files/resolved_paths.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";

@@ -9,13 +9,13 @@ import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_p
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { openPath } from "../../../compose/project_path.ts";
+import { openPath } from "../../../../runtime/files/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { pack } from "../../../local_tar.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { digestOfFiles } from "./content.ts";
+import { digestOfFiles } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
 import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 
 /** A project directory or large file, and the volume that is seeded from it. */

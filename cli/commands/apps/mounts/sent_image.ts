@@ -9,7 +9,7 @@ import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";
-import { archiveOf, entriesAt, tarOf } from "./content.ts";
+import { archiveOf, entriesAt, tarOf } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";
 

@@ -4,7 +4,7 @@
  */
 
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { openPath } from "../../../../compose/project_path.ts";
+import { openPath } from "../../../../../runtime/files/resolved_paths.ts";
 
 /** Maximum number of files and directories that are opened per mount. The search is breadth-first. */
 export const MAX_SEARCHED_ENTRIES = 1_000;

@@ -1,15 +1,15 @@
 /**
- * Reads the files that a deployment copies. All paths must already be free of symbolic links. Links inside a
- * directory are preserved, as in a bind mount.
+ * Reads the files that a deployment copies, or whose copy the home node keeps current. All paths must already
+ * be free of symbolic links. Links inside a directory are preserved, as in a bind mount.
  */
 
 import { createHash } from "node:crypto";
 import { basename, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { pipeline } from "node:stream/promises";
-import { accessOf, type FileAccess } from "../../../compose/contents.ts";
-import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
-import { type OpenedPath, openPath } from "../../../compose/project_path.ts";
+import type { ContentFile } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MAX_CONTENT_BYTES } from "../core/limits.ts";
+import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
 
 /** Block size of tar archives, in bytes. */
 const BLOCK_BYTES = 512;
@@ -17,6 +17,9 @@ const BLOCK_BYTES = 512;
 const LONG_NAME_BYTES = 100;
 /** Placeholder files that exist only to make Git keep an empty directory. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore"];
+
+/** Owner and permissions of a file in a container. */
+export type FileAccess = Pick<ContentFile, "uid" | "gid" | "mode">;
 
 /** A file, directory or symbolic link. */
 export interface Entry {
@@ -111,6 +114,16 @@ export function archiveOf(
       data: chunksOf(path),
     };
   }));
+}
+
+/**
+ * Returns the owner and permissions that a local file gets in containers. A world-readable file is owned by
+ * root, and only root can write it. Other files keep their owner and permissions.
+ */
+export function accessOf({ uid, gid, mode }: Pick<Deno.FileInfo, "uid" | "gid" | "mode">): FileAccess {
+  const permissions = (mode ?? 0o644) & 0o777;
+  if ((permissions & 0o004) !== 0) return { uid: 0, gid: 0, mode: 0o444 | (permissions & 0o311) };
+  return { uid: uid ?? 0, gid: gid ?? 0, mode: permissions };
 }
 
 /** An entry of a tar archive. A regular file has `size` and `data`. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { openPath, resolvePath } from "./project_path.ts";
+import { openPath, resolvePath } from "./resolved_paths.ts";
 
 /** Creates the files `checked/file` and `private/file`, each with the name of its directory as its content. */
 function directories(stack: DisposableStack): string {

@@ -5,10 +5,9 @@
  */
 
 import { dirname, join } from "node:path";
-import { concatBytes } from "../../runtime/lib/streams.ts";
-import { isWithin } from "../../agent/spec/mounts.ts";
-import { type ForeignFile, openWithoutLinks, PathError } from "../../runtime/files/foreign_trees.ts";
-import { isLink } from "./local_files.ts";
+import { concatBytes } from "../lib/streams.ts";
+import { isWithin } from "../volumes/names.ts";
+import { type ForeignFile, openWithoutLinks, PathError } from "./foreign_trees.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
@@ -78,6 +77,15 @@ export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" |
 function openUnpinned(realPath: string): OpenedPath {
   if (resolvePath(realPath).links.length > 0) throw replacedByLink(realPath);
   return new OpenedPath(realPath);
+}
+
+/** Reports whether a path is a symbolic link. */
+export function isLink(path: string): boolean {
+  try {
+    return Deno.lstatSync(path).isSymlink;
+  } catch {
+    return false; // Ignore the error here. It is reported later, when the path is opened.
+  }
 }
 
 function replacedByLink(path: string): Error {
