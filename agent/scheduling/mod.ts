@@ -37,7 +37,7 @@ import { type Moves, openFailback, openMoves, openTransfers, type Transfers } fr
 import type { Failback } from "./moves/failback.ts";
 import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
-import { openPlacement, type Placement } from "./placement/mod.ts";
+import { openPlacement, type Placement, type PlacementOptions } from "./placement/mod.ts";
 import { requireCompleteVolumes } from "./apps/managed_directories/app_directories.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 
@@ -109,10 +109,10 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   const { manager, workloadSecrets } = options.workloads;
   const { attestations, clusterProofs } = options.trust;
   const { volumes, registers, backups, imageRecords } = options.storage;
-  const { transfers, placement, placement: { placer }, moves, failback } = openPlacementAndMoves(
-    node,
-    options,
-  );
+  const { transfers, placement, placement: { placer }, moves, failback } = openPlacementAndMoves(node, {
+    ...options,
+    storeEdits: (application) => apps.storedCopies.update(application),
+  });
   const forwarding = stack.add(openForwarding({
     nodeName,
     cluster,
@@ -168,7 +168,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     scheduleClock,
     log,
   }));
-  const apps = stack.add(openApps({
+  const apps: Apps = stack.add(openApps({
     config,
     settings: node.settings,
     identity,
@@ -193,10 +193,14 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     calls,
     log,
   }));
+  stack.add(apps.storedCopies);
   return { desired, transfers, placement, moves, failback, forwarding, apps };
 }
 
-function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, options: SchedulingOptions) {
+function openPlacementAndMoves(
+  { config, settings, stack, log }: NodeContext,
+  options: SchedulingOptions & Pick<PlacementOptions, "storeEdits">,
+) {
   const { identity, images, cluster, desired: { apps, schedules } } = options;
   const { core, network, records, durable, locks, members: { keyring } } = cluster;
   const { manager, workloadSecrets } = options.workloads;
@@ -240,6 +244,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
     beacon,
     policies,
     receiver: transfers.receiver,
+    storeEdits: options.storeEdits,
     discovery: options.discovery,
     entry: options.entry,
     checkMounts: (request) =>

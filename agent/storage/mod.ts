@@ -40,6 +40,8 @@ import { ManagedDirectories, type ManagedDirectoriesOptions } from "./managed_di
 import { DirectorySharers } from "./volumes/directory_sharers.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
+import { observeDisks } from "./volumes/missing_paths.ts";
+import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import { ReadDirectories, type ReadDirectoriesOptions } from "./volumes/read_directories.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
@@ -208,6 +210,11 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   // which use them, but before the node leaves the cluster.
   const volumes = stack.use(disk.volumes);
   volumes.sharers = stack.use(new DirectorySharers({ manager, homes: volumeRecords.homes, log }));
+  // An earlier release may have started these workloads. Do not wait, because a network file system can hang.
+  void observeDisks(manager.list().flatMap(({ spec }) => spec.mounts), {
+    sourceDisks: new SourceDisks(config.dataDir),
+    log,
+  });
   volumes.readDirectories = stack.add(
     new ReadDirectories({ nodeId, nodeName, records, core, manager, apps, log }),
   );

@@ -1,8 +1,8 @@
-import type { SourceChange } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { isDeepStrictEqual } from "node:util";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
-import { withSources } from "../spec/home/source_changes.ts";
+import { type SourceEdit, withSources } from "../spec/home/source_changes.ts";
 import type { WorkloadContext } from "./context.ts";
 import { requestLabels } from "./labels.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
@@ -17,7 +17,7 @@ import type { Workload } from "./workload.ts";
 export function changeSources(
   context: WorkloadContext,
   workload: Workload,
-  { changes, isDryRun }: { changes: readonly SourceChange[]; isDryRun?: boolean },
+  { changes, isDryRun }: { changes: readonly SourceEdit[]; isDryRun?: boolean },
 ): Promise<void> {
   const { queue, ledger, options: { engine, node } } = context;
   const { id } = workload;
@@ -35,7 +35,11 @@ export function changeSources(
     const changed = mounts.filter(({ target }) => changes.some(({ mount }) => mount!.target === target));
     await checkMounts(context, { ...workload.spec, mounts: changed.filter(({ type }) => type === "bind") });
     if (isDryRun) return;
-    await engine.changeSources(id, { mounts: changed, labels: requestLabels(request) });
+    // If only the copy for other nodes has changed, the container's mount stays as it is.
+    const moved = changed.filter((mount) =>
+      !workload.spec.mounts.some((old) => isDeepStrictEqual(old, mount))
+    );
+    await engine.changeSources(id, { mounts: moved, labels: requestLabels(request) });
     workload.changeSources(withSources(workload.record.request, changes), mounts);
     if (record.outcome === undefined) ledger.adopt(id, allocationOf(workload));
   });

@@ -116,7 +116,13 @@ export class AppGarbage {
     const { store, nowMs } = this.#options;
     await this.#whileUnchanged(application, async () => {
       const holdings = store.holdings(application);
-      if (holdings !== undefined) await store.removeParts(application, garbageOf(holdings, nowMs()));
+      if (holdings === undefined) return;
+      const { revisions, contents } = garbageOf(holdings, nowMs());
+      const mounted = new Set(this.#mountedContents(application));
+      await store.removeParts(application, {
+        revisions,
+        contents: contents.filter((key) => !mounted.has(key)),
+      });
     });
     if (Math.abs(nowMs() - this.#searchedMs) >= SEARCH_MS) {
       this.#searchedMs = nowMs();
@@ -245,9 +251,18 @@ export class AppGarbage {
       !servingIds.has(workload.id) && !hasEnded(workload)
     )
       .map(({ workload }) => workload.sourceRequest?.replica?.revision ?? "");
-    const needed = new Set([...running, ...[...this.#reserved].flat()]);
+    const needed = new Set([...running, ...this.#mountedContents(name), ...[...this.#reserved].flat()]);
     const eviction = evictionOf(holdings, { ...options, needed, nowMs: nowMs() });
     return eviction.revisions.length + eviction.contents.length > 0 ? eviction : undefined;
+  }
+
+  /**
+   * Returns the record keys of the files with which an application's replicas restart. A replica away from the
+   * home node can have an older copy of an edited path than any revision.
+   */
+  #mountedContents(name: string): string[] {
+    return this.#options.core.replicas(name)
+      .flatMap(({ workload }) => workload.sourceRequest?.files ?? []).map(({ record }) => record);
   }
 
   /** Runs `work` while holding the application's lock. Does nothing if the application is being changed. */

@@ -90,6 +90,8 @@ import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
 import { LeftVolumes, type LeftVolumesOptions } from "./home_node/left_volumes.ts";
+import { StoredCopies } from "./home_node/stored_copies.ts";
+import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
@@ -145,6 +147,7 @@ export interface Apps extends Feature {
   states: AppStates;
   homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
+  storedCopies: StoredCopies;
 }
 
 /** Starts this node's application controller, and opens the API service for applications. */
@@ -301,6 +304,9 @@ export function openApps(options: AppsOptions): Apps {
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
   const rollouts = { store, core, states, watcher, urls, manager, protections };
   const replicaStops = new ReplicaStops({ store, core, watcher, manager, network, states });
+  const sources = { nodeId, store, locks: appLocks, garbage, core, manager };
+  const sourceDisks = new SourceDisks(config.dataDir);
+  const storedCopies = new StoredCopies({ ...sources, nodeName, sourceDisks, log });
   const service = appService({
     store,
     changes,
@@ -345,6 +351,7 @@ export function openApps(options: AppsOptions): Apps {
     replicaStops,
     restarts: new Restarts({
       ...rollouts,
+      storedCopies,
       changes,
       replicaStops,
       dataImages,
@@ -352,7 +359,7 @@ export function openApps(options: AppsOptions): Apps {
       appLocks,
       volumeRecords,
     }),
-    sources: { nodeId, store, locks: appLocks, garbage, core, manager },
+    sources,
     grants: { nodeId, store, core, locks: appLocks },
     originCopies: new OriginCopies({
       nodeId,
@@ -411,6 +418,7 @@ export function openApps(options: AppsOptions): Apps {
     states: appStates,
     homes,
     imageUpdates,
+    storedCopies,
     clientApis: [appApi(service)],
     peerApis: [
       peerApi(FilledFileService, { methods: { inspect: (file) => inspectOwnFile(file, manager) } }),

@@ -12,6 +12,7 @@ import type { ChangeOptions } from "./changes/types.ts";
 import { findService } from "./changes/current.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { DataImages } from "./backups/data_images.ts";
+import type { StoredCopies } from "./home_node/stored_copies.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
 import { requireCurrentVolumes } from "./managed_directories/app_directories.ts";
 import { checkEntry } from "./managed_directories/token_mounts.ts";
@@ -28,6 +29,7 @@ export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
   replicaStops: Pick<ReplicaStops, "control">;
   dataImages: Pick<DataImages, "requireNamed">;
+  storedCopies: Pick<StoredCopies, "update">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "declaredBy" | "holders">;
@@ -77,12 +79,16 @@ export class Restarts {
       problem = yield* step.kind === "rerun" ? this.#rerun(step.ids, run) : this.#perform(step, run);
       if (problem !== undefined) break;
     }
+    // Store the edits that the replicas now have, so that a failover right after this command keeps them.
+    const unstored = await this.#options.storedCopies.update(application).then(() => [], (error) => [
+      reasonOf(error),
+    ]);
     // Wait until the rules for published ports are installed, because the client may connect at once.
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
     const problems = problemsOf(store.revision(application, key)?.services ?? [], this.#observe(run));
     const warnings = problem === undefined
-      ? [...problems.map(({ text }) => text), ...this.#unseenEdits(run)]
+      ? [...problems.map(({ text }) => text), ...this.#unseenEdits(run), ...unstored]
       : [];
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
   }
@@ -96,7 +102,7 @@ export class Restarts {
       const home = sourceRequest && preferredHome(sourceRequest);
       if (!run.generations.has(id) || home === undefined || home === nodeName) return [];
       const { service } = sourceRequest!.replica!;
-      return `"${service}" runs on ${nodeName} with the files of the last deploy; to apply edits, run "hypercore up" on ${home}`;
+      return `"${service}" runs on ${nodeName} with a copy of its files; to apply the edits since it left ${home}, run "hypercore up" there`;
     });
   }
 

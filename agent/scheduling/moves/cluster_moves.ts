@@ -27,6 +27,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
+import type { PeerServiceOptions } from "../placement/peer_service.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { HOW_TO_UNTIE, tieText } from "../../spec/home/home_text.ts";
@@ -59,6 +60,7 @@ const EVICT_MS = MAX_GRACE_MS + 60_000;
 export interface ClusterMovesOptions {
   nodeId: string;
   manager: WorkloadManager;
+  currentRequest: PeerServiceOptions["currentRequest"];
   core: ClusterCore;
   view: ClusterView;
   placer: Placer;
@@ -283,7 +285,7 @@ export class ClusterMoves {
     const { nodeId: selfId, manager, network, takeovers } = this.#options;
     if (nodeId === selfId) {
       const workload = manager.get(id);
-      const { request } = workload.record;
+      const request = await this.#options.currentRequest(workload);
       if (!awaitsSuccessor(workload) || takeovers.heldElsewhere(request).length === 0) return request;
       throw refusal(id, "precondition", "an interrupted move must first be finished or undone");
     }

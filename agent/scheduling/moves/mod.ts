@@ -132,6 +132,7 @@ export function openMoves(
   const { membership, core, view, states } = cluster;
   const { local, placer, locks, evictions } = placement;
   const operations = new ClusterMoves({
+    currentRequest: placement.currentRequest,
     nodeId,
     manager,
     core,

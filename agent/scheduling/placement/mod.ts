@@ -38,7 +38,8 @@ import { Eligibility } from "./eligibility.ts";
 import { DirectoryRecords } from "./directory_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
-import { peerService } from "./peer_service.ts";
+import { preferredHome } from "../../spec/home/home_paths.ts";
+import { peerService, type PeerServiceOptions } from "./peer_service.ts";
 import { Placer, type PlacerOptions } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
 import { ClusterShareWriters, type ClusterShareWritersOptions } from "./share_writers.ts";
@@ -58,6 +59,8 @@ export interface PlacementOptions {
   enrolled: ClusterShareWritersOptions["enrolled"];
   signedCalls: SignedCalls;
   records: RecordStore;
+  /** Brings the stored copies of the paths that an application mounts on this node up to date. */
+  storeEdits(application: string): Promise<void>;
   imageRecords: ImageRecords;
   volumeRecords: VolumeRecords;
   schedules: ScheduleRecords;
@@ -89,6 +92,8 @@ export interface Placement extends Feature {
   policies: ClusterPolicies;
   folders: DirectoryRecords;
   requests: RequestFinder;
+  /** Returns the request with which another node would start a workload of this node, including edited files. */
+  currentRequest: PeerServiceOptions["currentRequest"];
 }
 
 /**
@@ -123,6 +128,11 @@ export function openPlacement(options: PlacementOptions): Placement {
     settingDigests: settings.ownDigests,
   });
   settings.listen(() => local.urlsChanged());
+  const currentRequest: Placement["currentRequest"] = async (workload) => {
+    const { request } = workload.record;
+    if (request.replica && preferredHome(request)) await options.storeEdits(request.replica.application);
+    return workload.record.request;
+  };
   const requests = new RequestFinder({ manager, view, network });
   const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });
   const nodes = new PolicyNodes({ core, selfCandidate, beacon });
@@ -176,8 +186,10 @@ export function openPlacement(options: PlacementOptions): Placement {
     policies,
     folders,
     requests,
+    currentRequest,
     peerApis: [peerApi(PeerService, {
       methods: peerService({
+        currentRequest,
         core,
         driver: options.cluster.driver,
         evictions,

@@ -15,6 +15,8 @@ import { parseImage } from "../../spec/mod.ts";
 import { pullProgress } from "../../workloads/convert.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Evictions } from "./eviction.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
@@ -31,6 +33,7 @@ const MAX_LEASE_MS = 60_000;
 export interface PeerServiceOptions {
   core: ClusterCore;
   manager: WorkloadManager;
+  currentRequest(workload: Workload): Promise<VmSpawnRequest>;
   evictions: Evictions;
   driver: Pick<CoreDriver, "input">;
   signedCalls: Pick<SignedCalls, "require">;
@@ -86,14 +89,14 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       return {};
     },
     async fetchRequest({ id }) {
-      const request = manager.list().find((each) => each.id === id)?.record.request;
-      if (request === undefined) {
+      const workload = manager.list().find((each) => each.id === id);
+      if (workload === undefined) {
         throw new RuntimeError(
           "not-found",
           `Cannot find the configuration of workload "${id.slice(0, 40)}" on this node`,
         );
       }
-      return await Promise.resolve({ request });
+      return { request: await options.currentRequest(workload) };
     },
     async installKeys({ keys, records }) {
       if (options.keyring === undefined || keys === undefined) {

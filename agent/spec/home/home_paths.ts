@@ -17,6 +17,11 @@ export function preferredHome({ mounts }: Pick<VmSpawnRequest, "mounts">): strin
   return mounts.find(hasCopy)?.home;
 }
 
+/** Returns the bind mounts that a workload has on the node `nodeName`, and of which other nodes get copies. */
+export function copiedMounts({ mounts }: Pick<VmSpawnRequest, "mounts">, nodeName: string): Mount[] {
+  return mounts.filter((mount) => mount.home === nodeName && hasCopy(mount));
+}
+
 /**
  * Returns a spawn request as the node `nodeName` runs it. A small read-only path of the project is in the
  * request twice: as a bind mount for the node that has the project directory, and as a copy of its files for
@@ -33,7 +38,7 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
       "in an application that has a home node, it must be pinned, or read-only with a file at the same target",
     );
   }
-  const real = twofold.filter(({ home }) => home === nodeName);
+  const real = copiedMounts(request, nodeName);
   return {
     ...request,
     mounts: request.mounts.filter((mount) => !hasCopy(mount) || real.includes(mount))

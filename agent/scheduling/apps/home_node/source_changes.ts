@@ -1,17 +1,17 @@
 import type {
   AppRevision,
   ChangeSourcesRequest,
+  Content,
   Service,
-  SourceChange,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
-import { withSource, withSources } from "../../../spec/home/source_changes.ts";
+import { type SourceEdit, withSource, withSources } from "../../../spec/home/source_changes.ts";
 import type { WorkloadManager } from "../../../workloads/manager.ts";
 import type { ChangeOptions } from "../changes/types.ts";
 import { withKeyedNames } from "../changes/content_names.ts";
 import type { AppGarbage } from "../app_garbage.ts";
 import type { AppLocks } from "../app_locks.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore, StoredRevision } from "../app_store.ts";
 import { notFound, notReceived, refusal } from "../check_application.ts";
 import { outcomeOf } from "../rollout_stream.ts";
 import { requireRoot } from "./token_changes.ts";
@@ -25,6 +25,15 @@ export interface SourceChangesOptions {
   manager: Pick<WorkloadManager, "list" | "changeSources">;
 }
 
+/** Changes of an application's mounts, with the file data to which their copies refer. */
+interface SourceEdits {
+  application: string;
+  changes: readonly SourceEdit[];
+  contents: readonly Content[];
+}
+
+type ChangesOf = (service: string) => SourceEdit[];
+
 /**
  * Changes the host paths that an application's services mount, for example after a symlink has changed.
  * Implements `AppService.ChangeSources`.
@@ -37,40 +46,63 @@ export async function changeSources(
   request: ChangeSourcesRequest,
   options: SourceChangesOptions & ChangeOptions,
 ): Promise<void> {
-  const { nodeId, store, locks, garbage, manager } = options;
+  const { nodeId, locks } = options;
   const { application: name } = request;
   const action = `restart "${name.slice(0, 64)}"`;
   requireRoot(options.client, action);
   const lock = await locks.take(name, { ...options, action });
   try {
-    const { key, value } = changeableRevision(request, { ...options, action });
-    const keyed = withKeyedCopies(request, value.contentKey);
-    const changesOf = (service: string | undefined) =>
-      keyed.changes.filter((each) => each.service === service);
-    const replicas = manager.list().filter(({ spec }) => spec.replica?.application === name)
-      .map((workload) => ({ workload, changes: changesOf(workload.spec.replica!.service) }));
-    for (const { workload, changes } of replicas) {
-      await manager.changeSources(workload, { changes, isDryRun: true });
-    }
-    const { added } = store.growthOf(name, { key, value }, keyed.contents);
-    using _capacity = await garbage.reserve(name, { added, contents: [] }, { ...options, action });
-    await store.addContents(name, keyed.contents);
-    for (const stored of store.revisions(name)) {
-      const changed = withChangedServices(stored.value, changesOf);
-      if (changed !== stored.value) await store.replaceRevision(name, { key: stored.key, value: changed });
-    }
-    const directories = store.folders(name);
-    const rootMounts = directories.rootMounts.map((each) => ({
-      ...each,
-      mount: withSource(each.mount!, changesOf(each.service)),
-    }));
-    await store.putDirectories(name, { ...directories, rootMounts });
-    // Update the replicas' containers last. If this call is interrupted, the client inspects the containers
-    // to find out whether it must repeat the call.
-    for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });
+    const desired = changeableRevision(request, { ...options, action });
+    await applySourceChanges(request, { ...options, action, desired });
   } finally {
     await lock.release(nodeId);
   }
+}
+
+/**
+ * Stores changed sources and copies in all revisions of an application, unless `keepsRevisions` is set, and
+ * in its replicas on this node. The caller must hold the application's lock.
+ */
+export async function applySourceChanges(
+  request: SourceEdits,
+  options: SourceChangesOptions & ChangeOptions & {
+    action: string;
+    desired: StoredRevision;
+    keepsRevisions?: boolean;
+  },
+): Promise<void> {
+  const { store, garbage, manager, desired } = options;
+  const { application: name } = request;
+  const keyed = withKeyedCopies(request, desired.value.contentKey);
+  const changesOf: ChangesOf = (service) => keyed.changes.filter((each) => each.service === service);
+  const replicas = manager.list().filter(({ spec }) => spec.replica?.application === name)
+    .map((workload) => ({ workload, changes: changesOf(workload.spec.replica!.service) }));
+  for (const { workload, changes } of replicas) {
+    await manager.changeSources(workload, { changes, isDryRun: true });
+  }
+  const { added } = store.growthOf(name, desired, keyed.contents);
+  using _capacity = await garbage.reserve(name, { added, contents: [] }, options);
+  await store.addContents(name, keyed.contents);
+  if (!options.keepsRevisions) await changeRecords(name, { store, changesOf });
+  // Update the replicas' containers last. If this call is interrupted, the caller inspects the containers to
+  // find out whether it must repeat the call.
+  for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });
+}
+
+async function changeRecords(
+  name: string,
+  { store, changesOf }: { store: AppStore; changesOf: ChangesOf },
+): Promise<void> {
+  for (const stored of store.revisions(name)) {
+    const changed = withChangedServices(stored.value, changesOf);
+    if (changed !== stored.value) await store.replaceRevision(name, { key: stored.key, value: changed });
+  }
+  const directories = store.folders(name);
+  const rootMounts = directories.rootMounts.map((each) => ({
+    ...each,
+    mount: withSource(each.mount!, changesOf(each.service)),
+  }));
+  await store.putDirectories(name, { ...directories, rootMounts });
 }
 
 /**
@@ -103,7 +135,7 @@ function changeableRevision(
  * Renames the file contents in a request from their plain digests to digests computed with the application's
  * key, as a deployment does. With different names, the next deployment would consider the files changed.
  */
-function withKeyedCopies({ application, changes, contents }: ChangeSourcesRequest, key: Uint8Array) {
+function withKeyedCopies({ application, changes, contents }: SourceEdits, key: Uint8Array) {
   const keyed = withKeyedNames({ services: [], contents }, { application, key }).contents;
   const recordOf = ({ digest }: { digest: string }) => `content/${application}/${digest}`;
   const records = new Map(contents.map((each, at) => [recordOf(each), recordOf(keyed[at])]));
@@ -119,7 +151,7 @@ function withKeyedCopies({ application, changes, contents }: ChangeSourcesReques
 /** Returns the revision with the changed mount sources. Returns the same object if no mount is affected. */
 function withChangedServices(
   revision: AppRevision,
-  changesOf: (service: string) => SourceChange[],
+  changesOf: ChangesOf,
 ): AppRevision {
   let isChanged = false;
   const changed = (service: Service) => {

@@ -1,0 +1,97 @@
+import assert from "node:assert/strict";
+import { MAX_CONTENT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { isolate, startNodes, untilRecordsAgree } from "./nodes.ts";
+
+Deno.test("a service keeps the edits of its mounted files on other nodes", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const { nodes } = stack.use(await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true })));
+  const [home, ...others] = nodes;
+  /** The copies that the latest container on another node has got, by target. */
+  let copies: Record<string, string> = {};
+  for (const { engine } of nodes) engine.onExec = withoutShell();
+  for (const { engine } of others) {
+    const create = engine.create.bind(engine);
+    engine.create = (container, options) => {
+      copies = Object.fromEntries(
+        container.files!.map(({ target, data }) => [target, new TextDecoder().decode(data)]),
+      );
+      return create(container, options);
+    };
+  }
+  const cli = async (line: string, expectedCode = 0) => {
+    const env = {
+      HYPERCORE_API: `127.0.0.1:${home.running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: home.dataDir,
+    };
+    const files = { [`${home.dataDir}/${TOKEN_FILE}`]: "root" };
+    const { code, out, err } = await runCli(line.split(" "), { env, files, cwd: `${dir}/shop` });
+    assert.equal(code, expectedCode, out + err);
+    return out + err;
+  };
+  const write = (path: string, text: string) => Deno.writeTextFileSync(`${dir}/shop/${path}`, text);
+  const away = () => cli("move web --to n2 --min-uptime 0s");
+  const back = () => cli("move web --to n1 --min-uptime 0s");
+  Deno.mkdirSync(`${dir}/shop/keys`, { recursive: true });
+  write("users", "ann mallory");
+  write("keys/ann", "ann's key");
+  write("keys/mallory", "mallory's key");
+  const volumes = ["./users:/users:ro", "./keys:/keys:ro"];
+  const web = { image: "web:1", restart: "always", healthcheck: { test: ["CMD", "true"] }, volumes };
+  write("compose.yaml", JSON.stringify({ services: { web } }));
+  await cli("up");
+
+  await step("a move takes the edits of the last moment along, without a restart", async () => {
+    write("users", "ann");
+    Deno.removeSync(`${dir}/shop/keys/mallory`);
+    await away();
+    assert.equal(copies["/users"], "ann");
+    assert.match(copies["/keys"], /ann's key/);
+    assert.doesNotMatch(copies["/keys"], /mallory/);
+    await back();
+  });
+
+  await step("up still replaces a service whose files were edited, once", async () => {
+    assert.doesNotMatch(await cli("up"), /^= web +keep$/m);
+    assert.match(await cli("up"), /^= web +keep$/m);
+  });
+
+  await step("a link that has replaced a path is not followed", async () => {
+    write(".env", "PASSWORD=1");
+    Deno.removeSync(`${dir}/shop/users`);
+    Deno.symlinkSync(".env", `${dir}/shop/users`);
+    await away();
+    assert.equal(copies["/users"], "ann");
+    Deno.removeSync(`${dir}/shop/users`);
+    write("users", "ann");
+    await back();
+  });
+
+  await step("a path that outgrows its copy keeps the service on the home node", async () => {
+    write("users", "x".repeat(MAX_CONTENT_BYTES + 1));
+    assert.match(await cli("move web --to n2 --min-uptime 0s", 1), /shop\/users/);
+    write("users", "ann");
+    await cli("up");
+  });
+
+  await step("a failover has the edits that the home node has noticed by itself", async () => {
+    const records = () =>
+      JSON.stringify(others[0].running.cluster.core.list()[0].workload.sourceRequest!.files);
+    await until("one replica is left", () => others[0].running.cluster.core.list().length === 1);
+    const before = records();
+    write("users", "bob");
+    await until("the edit is stored", () => records() !== before);
+    await untilRecordsAgree(nodes);
+    copies = {};
+    stack.defer(isolate(home, others));
+    await until("the service has failed over", () => "/users" in copies);
+    assert.equal(copies["/users"], "bob");
+  });
+});
