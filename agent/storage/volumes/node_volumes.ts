@@ -21,6 +21,7 @@ import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
+import type { PlannedCopies } from "./mirrored_volumes.ts";
 import { requirePaths } from "./missing_paths.ts";
 import type { ReadDirectories } from "./read_directories.ts";
 import { acknowledgeLoss, adviseOnDiscarded, isDiscarded } from "./discarded_volumes.ts";
@@ -354,24 +355,16 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * conversion to a disk image, unless its data is written directly into an image (`isDirect`).
    */
   async checkRoom(
-    volumes: readonly { sizeBytes: number; copies: number; isDirect?: boolean }[],
+    volumes: readonly (PlannedCopies & { sizeBytes: number; isDirect?: boolean })[],
   ): Promise<void> {
     const { mirrors } = this.copies;
-    const mirrored = volumes.map(({ copies, ...rest }) => ({
-      ...rest,
-      copies: copies || mirrors?.byDefault() || 1,
-    }))
-      .filter(({ copies }) => copies > 1);
+    const mirrored = volumes.filter(({ copies }) => (copies || mirrors?.byDefault() || 1) > 1);
     const sum = (some: typeof volumes) => some.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     await this.#requireFree(
       sum(volumes) + sum(mirrored.filter(({ isDirect }) => !isDirect)),
       `store the volumes on node "${this.#options.nodeName}"`,
     );
-    if (mirrored.length === 0) return;
-    await mirrors?.checkRoom({
-      copies: Math.max(...mirrored.map(({ copies }) => copies)),
-      neededBytes: sum(mirrored),
-    });
+    for (const each of mirrored) await mirrors?.checkRoom({ ...each, neededBytes: sum(mirrored) });
   }
 
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
