@@ -240,7 +240,7 @@ start() {
   say "its page, through every node"
   show_pages
 
-  say "a guest book from its Compose file: a web server, and PostgreSQL with its data on two nodes"
+  say "a guest book from its Compose file: a web server, and PostgreSQL with each commit on at least two nodes"
   HYPERCORE="$data/hc 1" run "$root/examples/deploy.sh" guestbook --copies 2
   wait_for "the guest book would survive the loss of any node" hc 1 check guestbook
   victim=$(node_of guestbook/db.1)
@@ -256,7 +256,7 @@ start() {
   local other=1 began=$SECONDS
   [ "$victim" != 1 ] || other=2
   wait_for "another node takes over" sh -c "! '$data/hc' $other list --json | tr -d ' \n' | grep -q '\"node\":\"n$victim\"'"
-  wait_for "the database runs with its other copy" show_entry "$other"
+  wait_for "the database runs with another copy" show_entry "$other"
   echo "after $((SECONDS - began)) s the database runs on another node, and the entry is still there:"
   show_entry "$other"
   wait_for "the page through node n$other" is_page "$other"

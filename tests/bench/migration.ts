@@ -25,7 +25,7 @@ services:
 volumes: { data: }`;
 
 /**
- * Measures how long a site is down during `up --from-docker --copies 2`, with 4 GiB in 200,000 files ($HYPERCORE_FILES): half in a
+ * Measures how long a site is down during `up --from-docker --copies 2 --min-copies 1`, with 4 GiB in 200,000 files ($HYPERCORE_FILES): half in a
  * volume, and half in a folder. $SYSTEMS selects among `earlier` (0.2.0), `large` and `small` (a tenth). Needs about 20 GiB of disk.
  * Returns Markdown.
  */
@@ -64,7 +64,7 @@ async function moveIn(bundle: string, files: number): Promise<Figures> {
   const beganMs = performance.now();
   const downMs = await downtimeDuring(
     agent,
-    () => hypercore("up", "--from-docker", "--copies", "2", "--yes"),
+    () => hypercore("up", "--from-docker", "--copies", "2", "--min-copies", "1", "--yes"),
   );
   return {
     [DOWNTIME]: downMs / 1_000,

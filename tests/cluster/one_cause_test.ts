@@ -45,7 +45,7 @@ Deno.test("a dead node with thirteen mirrored volumes is one message on each scr
     ]);
     const volumes = Object.fromEntries(numbers.map((n) => [`rows${n}`, {}]));
     write(`${world.cwd}/compose.yaml`, JSON.stringify({ services: Object.fromEntries(services), volumes }));
-    const first = await cli("up --copies 2 --yes");
+    const first = await cli("up --copies 2 --min-copies 1 --yes");
     assert.match(first, /^warning: if .* dies/m);
     assert.match(await cli("up"), /keep\n--verbose also shows 1 warning that you have seen before\n$/);
     await assertScreens("apps", "volume list");

@@ -87,7 +87,13 @@ async function takeApplication(browser: Browser): Promise<void> {
   await using shop = new MirroredShop();
   const { holder, mirror } = await shop.start();
   const mounts = [{ type: "volume", source: VOLUME, target: "/data", sizeBytes: MIN_COPY_BYTES }];
-  const db = { imageRef: "docker.io/library/postgres:17", memory: 256, mounts, volumeCopies: 2 };
+  const db = {
+    imageRef: "docker.io/library/postgres:17",
+    memory: 256,
+    mounts,
+    volumeCopies: 2,
+    volumeMinCopies: 1,
+  };
   await deploy(mirror, [WEB, { name: "db", template: db }]);
   await shop.untilProtected();
   const page = await open(browser, mirror);

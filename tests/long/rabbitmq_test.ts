@@ -86,7 +86,7 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
   };
   const deploy = async (version: string) => {
     await Deno.writeTextFile(`${dir}/compose.yaml`, composeFile(version));
-    await run("up", "-f", `${dir}/compose.yaml`, "--copies", "2");
+    await run("up", "-f", `${dir}/compose.yaml`, "--copies", "2", "--min-copies", "1");
   };
   const inSync = () => untilInSync(cluster, { name: "shop_data", count: 2, via });
   const broker = async () => (await listOn(via)).find(({ status }) => status === "running")!;
@@ -120,7 +120,15 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
     });
     await shop.compose("up", "--detach");
     await keepsMessages(async () => {
-      const { code, err } = await shop.hypercore(["up", "--from-docker", "--copies", "2", "--yes"], {
+      const { code, err } = await shop.hypercore([
+        "up",
+        "--from-docker",
+        "--copies",
+        "2",
+        "--min-copies",
+        "1",
+        "--yes",
+      ], {
         deadlineMs: LONG_MS,
       });
       assert.equal(code, 0, err);

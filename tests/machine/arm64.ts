@@ -34,7 +34,7 @@ const NOTES = `
 services:
   db: { image: "busybox:1", volumes: ["data:/data"] }
 volumes:
-  data: { x-hypercore: { copies: 2, size: 256m } }
+  data: { x-hypercore: { copies: 2, min_copies: 1, size: 256m } }
 `;
 
 Deno.test("Hypercore works on Debian 13 for arm64", async (t) => {

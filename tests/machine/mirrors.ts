@@ -14,7 +14,7 @@ const COMPOSE = `
 services:
   db: { image: "${IMAGE}", mem_limit: 32m, stop_grace_period: 2s, volumes: ["data:/data"] }
 volumes:
-  data: { x-hypercore: { copies: 2 } }
+  data: { x-hypercore: { copies: 2, min_copies: 1 } }
 `;
 /** A file that takes a third of the free space of the machine while the volume is created. */
 const BALLAST = "/var/ballast";
@@ -131,7 +131,7 @@ export const MIRROR_STEPS = {
 
 /** Creates a volume of the size from which file systems get another layout, and grows it on the machine. */
 async function growLargeVolume(notes: Notes): Promise<void> {
-  const { machine, mirror } = notes, volume = "large:/data:copies=2,size=16g";
+  const { machine, mirror } = notes, volume = "large:/data:copies=2,min_copies=1,size=16g";
   await mirror.spawn(IMAGE, "--name", "large", "--cpu", "0.5", "--mem", "32", "--volume", volume);
   if (await notes.holder("large") !== "vm") await mirror.ok("move", "large", "--to", "vm");
   assert.equal(await notes.holder("large"), "vm");

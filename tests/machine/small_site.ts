@@ -35,7 +35,7 @@ const SHOP = {
   services: {
     db: { image: "postgres:1", mem_limit: "512m", ports: ["5432:5432"], volumes: [`data:${DATA}`] },
   },
-  volumes: { data: { "x-hypercore": { copies: 2 } } },
+  volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1 } } },
 };
 
 /** A mirrored PostgreSQL, ten small services and a memory hog on a machine. Commands run on `mirror`, which is not emulated. */

@@ -81,8 +81,8 @@ async function startResidents(agent: LiveAgent): Promise<string[]> {
   const spawn = (...args: string[]) =>
     agent.spawn("--image-ref", BENCH_IMAGE, "--cpu", "0.1", "--mem", "32", "--node", name, ...args);
   return [
-    await spawn("--volume", `mirrored-${name}:/data:copies=2`),
-    await spawn("--volume", `mirrored-${name}-backed-up:/data:copies=2`, "--backup", "every=1h"),
+    await spawn("--volume", `mirrored-${name}:/data:copies=2,min_copies=1`),
+    await spawn("--volume", `mirrored-${name}-backed-up:/data:copies=2,min_copies=1`, "--backup", "every=1h"),
   ];
 }
 
@@ -100,7 +100,7 @@ async function deploy(cluster: LiveCluster, isMirrored: boolean): Promise<string
     stop_signal: "SIGKILL",
     volumes: isMirrored ? [`${name}:/data`] : [],
   }));
-  const volumes = isMirrored ? each(() => ({ "x-hypercore": { copies: 2 } })) : {};
+  const volumes = isMirrored ? each(() => ({ "x-hypercore": { copies: 2, min_copies: 1 } })) : {};
   await Deno.writeTextFile(file, JSON.stringify({ services, volumes }));
   for (const node of ["n1", "n2"]) await via.ok("cordon", node);
   await via.ok("deploy", "--no-in-place", "-f", file, "-p", project);

@@ -99,7 +99,7 @@ class Site {
       volumes: site.#volumes.map((name) => `${name}:/data/${name}`),
     };
     const volumes = Object.fromEntries(
-      site.#volumes.map((name) => [name, { "x-hypercore": { copies: 2, size: "256m" } }]),
+      site.#volumes.map((name) => [name, { "x-hypercore": { copies: 2, min_copies: 1, size: "256m" } }]),
     );
     await Deno.writeTextFile(file, JSON.stringify({ services: { web }, volumes }));
     await site.#via.ok("deploy", "--no-in-place", "-f", file, "-p", site.#name);

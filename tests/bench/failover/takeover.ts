@@ -84,7 +84,7 @@ export async function takeoverBench(): Promise<string> {
     await primary.run();
   };
   for (const count of [2, 3]) {
-    await via.ok("volume", "set", "pg", "--copies", String(count), "--size", "2g");
+    await via.ok("volume", "set", "pg", "--copies", String(count), "--min-copies", "1", "--size", "2g");
     for (let done = 0; done < ROUNDS; done++) await round(count);
   }
   const rows = Array.from(

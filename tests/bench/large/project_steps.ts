@@ -34,7 +34,7 @@ export class ProjectSteps {
   }
 
   async migrate(): Promise<void> {
-    await this.#command("migration", ["up", "--from-docker", "--copies", "2", "--yes"]);
+    await this.#command("migration", ["up", "--from-docker", "--copies", "2", "--min-copies", "1", "--yes"]);
     await this.project.finishMigration();
     await this.#verify();
   }

@@ -101,7 +101,8 @@ export class Site extends MirroredNodes {
       volumes: [`db:${DATA}`, "files:/files"],
       healthcheck: { test: "psql -c select", interval: "5s", start_period: "10m", start_interval: "500ms" },
     };
-    const volume = { "x-hypercore": { copies: 2, size: `${2 * units}g` } }, file = `${first.dir}/site.json`;
+    const volume = { "x-hypercore": { copies: 2, min_copies: 1, size: `${2 * units}g` } },
+      file = `${first.dir}/site.json`;
     await Deno.writeTextFile(
       file,
       JSON.stringify({ services: { db }, volumes: { db: volume, files: volume } }),

@@ -101,7 +101,9 @@ async function fill(system: Hypercore, { hasVolumes }: { hasVolumes: boolean }):
     ...SERVICE,
     deploy: { ...SERVICE.deploy, placement: { constraints: ["node.hostname == n1"] } },
   };
-  const volumes = hasVolumes ? { data: { "x-hypercore": { copies: 2, size: "1g" } } } : undefined;
+  const volumes = hasVolumes
+    ? { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "1g" } } }
+    : undefined;
   for (const [index, count] of APPLICATIONS.entries()) {
     const services: Record<string, object> = { s0: { ...service, volumes: volumes && ["data:/data"] } };
     for (let i = 1; i < count; i++) services[`s${i}`] = service;

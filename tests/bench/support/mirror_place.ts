@@ -30,7 +30,7 @@ services:
   db: { <<: *service, command: ${JSON.stringify(SETTINGS)}, cpus: 2, mem_limit: 1g }
   idle: { <<: *service, entrypoint: [sh, -c, "trap exit INT; sleep 1000000 & wait"] }
 volumes:
-  pg: { name: pg, x-hypercore: { copies: 2, size: 3g } }
+  pg: { name: pg, x-hypercore: { copies: 2, min_copies: 1, size: 3g } }
 `;
 
 /** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
@@ -165,7 +165,7 @@ export class MeasuredStorage implements AsyncDisposable {
   async #startDatabase(): Promise<void> {
     const { agents } = this.#cluster;
     if (this.isMirrored) this.#relay = await DelayRelay.start(agents[1].host, { client: TestLan.address(0) });
-    const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,size=3g" : ""}`;
+    const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,min_copies=1,size=3g" : ""}`;
     this.#id = this.#isShared
       ? await this.#deployShared()
       : await this.#spawn("n1", ["--volume", volume, "--publish", `${PORT}:${PORT}`, "--", ...SETTINGS]);

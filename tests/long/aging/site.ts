@@ -107,7 +107,7 @@ export class Site implements AsyncDisposable {
     await this.deploy({
       name: "shop",
       services: { db: { image, command, volumes: ["data:/data"], stop_signal: "SIGKILL" } },
-      volumes: { data: { "x-hypercore": { copies: 2, size: "48m" } } },
+      volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "48m" } } },
     }, ["--backup", `every=${BACKUP_HOURS}h,keep=3,keep-daily=0`]);
     await this.sh("cp /photo /data && touch /data/prices && sync -f /data");
     await this.release(0);

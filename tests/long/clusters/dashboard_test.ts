@@ -20,7 +20,7 @@ services:
     volumes: ["data:/data"]
     stop_signal: SIGKILL
 volumes:
-  data: { x-hypercore: { copies: 2 } }
+  data: { x-hypercore: { copies: 2, min_copies: 1 } }
 `;
 /** Severities in axe's results that no view may have. */
 const SERIOUS = ["serious", "critical"];

@@ -270,11 +270,11 @@ volumes: { data: }`;
     assert.equal(code, 0, err);
     const volumes = (await volumesOn(agent)).filter(({ node }) => node !== "");
     assert.deepEqual(volumes.map(({ copies }) => copies?.filter(({ state }) => state === "in sync").length), [
-      2,
-      2,
-      2,
-      2,
-      2,
+      3,
+      3,
+      3,
+      3,
+      3,
     ]);
     assert.equal(
       await agent.ok("exec", "shop/db", "cat", "/data/a", "/uploads/a", "/queue/a"),

@@ -115,7 +115,7 @@ async function undoDownWithVolumes(reader: Reader): Promise<void> {
     const volume = (await volumesOn(reader.site.agents[0])).find(({ name, node }) =>
       name === "site_data" && node
     )!;
-    assert.deepEqual(volume.copies!.map(({ state }) => state), ["in sync", "in sync"]);
+    assert.deepEqual(volume.copies!.map(({ state }) => state), ["in sync", "in sync", "in sync"]);
     await untilBackedUp(reader, "site_data");
     await run(reader, "hypercore backup acknowledge");
   }
@@ -165,7 +165,7 @@ async function upgrade(reader: Reader): Promise<void> {
   );
   assert.deepEqual(
     volumes.map(({ name, copies = [] }) => `${name}: ${copies.map(({ state }) => state)}`).sort(),
-    ["site.srv.site--node: in sync,in sync", "site_data17: in sync,in sync"],
+    ["site.srv.site--node: in sync,in sync,in sync", "site_data17: in sync,in sync,in sync"],
   );
 }
 

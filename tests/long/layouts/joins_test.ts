@@ -181,9 +181,9 @@ Deno.test(
     await n1.load(busyboxImage(), "test/web:1");
     await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
     await n1.ok("up", "--yes", "-p", "shop", "-f", `${n1.dir}/compose.yaml`);
-    await until("both copies are in sync", async () => {
+    await until("all copies are in sync", async () => {
       const copies = (await volumesOn(n1)).at(0)?.copies ?? [];
-      return copies.filter(({ state }) => state === "in sync").length === 2;
+      return copies.filter(({ state }) => state === "in sync").length === 3;
     });
     await n2.ok("exec", "-T", "shop/files", "sh", "-c", "echo 1 >/data/file && sync /data/file");
     await n1.ok("backup", "shop");

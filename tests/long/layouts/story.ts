@@ -120,13 +120,13 @@ async function addOverSsh(
   await startWhenInstalled(agent, machine, adding);
 }
 
-/** Waits until both copies of the volume are in sync. Returns the name of its holder. */
+/** Waits until all copies of the volume are in sync. Returns the name of its holder. */
 async function primaryInSync(agent: LiveAgent): Promise<string> {
   let primary = "";
-  await until("both copies are in sync", async () => {
+  await until("all copies are in sync", async () => {
     const { node = "", copies = [] } = (await volumesOn(agent)).at(0) ?? {};
     primary = node;
-    return copies.filter(({ state }) => state === "in sync").length === 2;
+    return copies.filter(({ state }) => state === "in sync").length === 3;
   });
   return primary;
 }

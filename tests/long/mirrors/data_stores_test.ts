@@ -141,14 +141,15 @@ class Project {
   }
 }
 
-/** Waits until all nodes list two copies in sync, and returns the machine that has the primary. */
+/** Waits until all nodes list three copies in sync, and returns the machine that has the primary. */
 async function primaryOf(machines: Machines): Promise<number> {
   await isWhole(machines.agents);
-  const name = await until("two copies are in sync", async () => {
+  const name = await until("three copies are in sync", async () => {
     const views = (await Promise.all(machines.agents.map(volumesOn))).flat();
     const isInSync = views.length === machines.agents.length &&
       views.every(({ node, problem, copies = [] }) =>
-        !problem && node === views[0].node && copies.map(({ state }) => state).join() === "in sync,in sync"
+        !problem && node === views[0].node &&
+        copies.map(({ state }) => state).join() === "in sync,in sync,in sync"
       );
     return isInSync ? views[0].node : undefined;
   }, BOOT_MS);

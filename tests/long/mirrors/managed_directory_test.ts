@@ -82,7 +82,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
   });
 
   await step(t, "an open file blocks neither the move of a mirror nor its return", async () => {
-    const [, mirror] = await untilInSync(cluster, { name: VOLUME, count: 2 });
+    const [, mirror] = await untilInSync(cluster, { name: VOLUME, count: 3 });
     await user.run(`cd ${path}; exec 3>>notes; echo 3 >&3`);
     await move(mirror.name);
     assert.match(await notes(), FAILS);
@@ -93,7 +93,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
   });
 
   await step(t, "the path outlasts the application and the agent", async () => {
-    await untilInSync(cluster, { name: VOLUME, count: 2 });
+    await untilInSync(cluster, { name: VOLUME, count: 3 });
     await user.run(`exec 3>>${path}/notes`);
     await home.ok("remove", "site", "--volumes");
     await home.end("SIGKILL");

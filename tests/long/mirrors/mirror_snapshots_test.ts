@@ -106,7 +106,7 @@ Deno.test("a mirrored volume loses nothing when one machine returns from a snaps
   await step(t, "the holder, from before the volume was mirrored", async () => {
     const [{ node }] = await volumesOn(machines.agent(0)!);
     await machines.disk(machines.agents.findIndex(({ name }) => name === node)).takeSnapshot();
-    await scene.cli("volume", "set", VOLUME, "--copies", "2", "--size", "64m");
+    await scene.cli("volume", "set", VOLUME, "--copies", "2", "--min-copies", "1", "--size", "64m");
     const { holder, mirror } = await scene.roles();
     await scene.write();
     await scene.cli("cordon", nodeName(mirror));

@@ -116,7 +116,11 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
     await assert.rejects(scene.set("--copies", "2", "--size", "16m"), /of data do not fit into 16.0 MiB/);
     assert.deepEqual(cluster.agents.flatMap(filesOf), []);
   });
-  await scene.step(t, "it is converted while in use", () => scene.set("--copies", "2", "--size", "64m"));
+  await scene.step(
+    t,
+    "it is converted while in use",
+    () => scene.set("--copies", "2", "--min-copies", "1", "--size", "64m"),
+  );
   await scene.step(t, "it grows", async () => {
     await assert.rejects(scene.set("--size", "32m"), /can only grow/);
     await scene.set("--size", "256m");
@@ -173,7 +177,7 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
     await n1.ok("volume", "remove", "notes");
     await scene.untilNoFiles();
     assert.equal((await n1.cli(["volume", "import", "notes"], { stdin })).code, 0);
-    await n1.ok(...spawn, "notes:/data:copies=2");
+    await n1.ok(...spawn, "notes:/data:copies=2,min_copies=1");
     await scene.inSync(2);
   });
   await scene.step(t, "the last node continues with its copy", async () => {
@@ -195,7 +199,7 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   await using cluster = await Scene.start();
   const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1] = cluster.agents;
   const script = `trap 'cp /data/early /data/late; exit' TERM; sleep 1000000 & wait`;
-  const flags = ["--mem", "512", "--name", "notes", "--volume", "notes:/data:copies=2,size=32m"];
+  const flags = ["--mem", "512", "--name", "notes", "--volume", "notes:/data:copies=2,min_copies=1,size=32m"];
   await n1.ok("spawn", "--image-ref", IMAGE, ...flags, "--entrypoint", "sh", "--", "-c", script);
   await scene.step(t, "a full volume grows at the second attempt", async () => {
     await assert.rejects(scene.sh("dd if=/dev/zero of=/data/big bs=4k"), /No space/);
@@ -278,7 +282,18 @@ Deno.test("a restore writes new images beside the services, and renames the old"
   await using cluster = await Scene.start();
   const scene = new Scene(cluster, { workload: "app/a", volume: NAME }), [n1] = cluster.agents;
   await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
-  await n1.ok("deploy", "--yes", "-p", "app", "-f", `${n1.dir}/compose.yaml`, "--copies", "2");
+  await n1.ok(
+    "deploy",
+    "--yes",
+    "-p",
+    "app",
+    "-f",
+    `${n1.dir}/compose.yaml`,
+    "--copies",
+    "2",
+    "--min-copies",
+    "1",
+  );
   await n1.ok("volume", "set", NAME, "--min-copies", "2");
   const [primary, mirror] = await scene.inSync(2, NAME), dir = `${primary.dataDir}/volumes`;
   const inodes = () => filesOf(primary).map((path) => Deno.statSync(path).ino);
@@ -326,7 +341,7 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     return all[0];
   };
   await scene.step(t, "new volumes get the default of the cluster", async () => {
-    await n1.ok("volume", "default", "--copies", "2");
+    await n1.ok("volume", "default", "--copies", "2", "--min-copies", "1");
     await deploy();
     names = (await volumesOn(n1)).map(({ name }) => name);
     assert.equal(names.length, 3);
@@ -425,7 +440,7 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
         "--name",
         "notes",
         "--volume",
-        `notes:/data:copies=${copies},size=32m`,
+        `notes:/data:copies=${copies},min_copies=1,size=32m`,
       );
     await assert.rejects(spawn(3), /\/dev\/fuse is unusable.*modprobe fuse/);
     assert.deepEqual(await volumesOn(n1), []);
@@ -500,7 +515,7 @@ Deno.test("a volume without a size follows the room on its disks, and fills none
       "--node",
       "n1",
       "--volume",
-      "notes:/data:copies=2",
+      "notes:/data:copies=2,min_copies=1",
     );
     await write("small", 1);
     await assert.rejects(scene.sh("yes | dd of=/data/big bs=64k"), /No space/);
@@ -578,7 +593,7 @@ Deno.test("copies go to different zones, and are compared after a week", async (
   const { registers } = first.running;
   for (const source of ["one", "two", "three"]) {
     const mounts = [{ type: "volume", source, target: "/data", sizeBytes: 16 << 20 }];
-    const request = { imageRef: IMAGE, memory: 32, node: "a1", mounts, volumeCopies: 2 };
+    const request = { imageRef: IMAGE, memory: 32, node: "a1", mounts, volumeCopies: 2, volumeMinCopies: 1 };
     await first.call("cluster.services.api.ClusterService/Spawn", request);
     assert.deepEqual(copiesOf(registers.records.registers(source)[0]).map(({ nodeName }) => nodeName), [
       "a1",
@@ -600,7 +615,16 @@ Deno.test("copies go to different zones, and are compared after a week", async (
 Deno.test("a microVM fails over with its mirrored volume", async (t) => {
   await using cluster = await Scene.start(await vmFlags());
   const scene = new Scene(cluster, { workload: "vm", volume: "vm" });
-  const flags = ["--runtime", "vm", "--mem", "32", "--name", "vm", "--volume", "vm:/data:copies=2,size=32m"];
+  const flags = [
+    "--runtime",
+    "vm",
+    "--mem",
+    "32",
+    "--name",
+    "vm",
+    "--volume",
+    "vm:/data:copies=2,min_copies=1,size=32m",
+  ];
   await scene.step(t, "it starts", () => scene.via.ok("spawn", "--image-ref", IMAGE, ...flags));
   await scene.step(t, "its node dies", async () => {
     const [primary, mirror] = await scene.inSync(2);

@@ -17,7 +17,8 @@ Deno.test("files come back from backups and exports while their workload runs", 
   const [n1, n2] = cluster.agents;
   const config = { Entrypoint: ["sh", "-c", "trap exit TERM; sleep 1000000 & wait"], Cmd: [] };
   await n1.load(await busyboxImage({ config }), IMAGE);
-  const spawn = () => n1.spawn(IMAGE, "--name", "web", "--node", "n1", "--volume", "photos:/srv:copies=2");
+  const spawn = () =>
+    n1.spawn(IMAGE, "--name", "web", "--node", "n1", "--volume", "photos:/srv:copies=2,min_copies=1");
   await spawn();
   const [, mirror] = await untilInSync(cluster, { name: "photos", count: 2 });
   const sh = (script: string) => n1.ok("exec", "web", "sh", "-ec", `cd /srv; ${script}`);

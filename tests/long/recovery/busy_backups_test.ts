@@ -107,7 +107,7 @@ class Database implements AsyncDisposable {
     const id = await spawn(agent, "--volume", `pg:${DATA}:copies=2,size=1g`, "--", "-c", "min_wal_size=32MB");
     const database = undo.use(new Database(agent, id));
     await database.sh("until psql -c select; do sleep 0.5; done; pgbench --initialize --quiet");
-    await untilInSync(cluster, { name: "pg", count: 2 });
+    await untilInSync(cluster, { name: "pg", count: 3 });
     undo.move();
     return database;
   }

@@ -71,7 +71,10 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
   let second: DiskNode;
 
   await chapter("the owner dumps, sets the data aside, starts afresh and loads the dump", async () => {
-    await typed(first, `git clone ${dir}/origin /srv/shop; cd /srv/shop; hypercore up -d --yes --copies 2`);
+    await typed(
+      first,
+      `git clone ${dir}/origin /srv/shop; cd /srv/shop; hypercore up -d --yes --copies 2 --min-copies 1`,
+    );
     await sql(first, "create table orders (id int); insert into orders values (1)");
     const plan = await typed(
       first,

@@ -115,7 +115,10 @@ Deno.test("services that start together are spread, although one node has their 
         target: `/${each}`,
         sizeBytes: BigInt(MIN_COPY_BYTES),
       }));
-      return { name, template: { imageRef: "db:1", memory: 16, mounts, volumeCopies: 2 } };
+      return {
+        name,
+        template: { imageRef: "db:1", memory: 16, mounts, volumeCopies: 2, volumeMinCopies: 1 },
+      };
     });
     await Array.fromAsync(apps.deploy({ application: { name: "site", services } }));
     for (const stop of stops) stop();

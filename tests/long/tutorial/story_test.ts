@@ -70,7 +70,7 @@ async function deploy(reader: Reader): Promise<void> {
   assert.doesNotMatch(output, /^note: /m);
   await until("the volume is in sync", async () => {
     const [{ copies = [] }] = await volumesOn(first);
-    return copies.filter(({ state }) => state === "in sync").length === 2;
+    return copies.filter(({ state }) => state === "in sync").length === 3;
   });
   await until("the certificate is there", async () => / ok$/m.test(await first.ok("certificates")));
   for (const part of ["ps", "volume list", "certificates"]) {

@@ -60,7 +60,7 @@ services:
     ports: ["3306:3306"]
     volumes: ["db:/var/lib/mysql"]
 volumes:
-  db: { x-hypercore: { copies: 2, size: 512m } }
+  db: { x-hypercore: { copies: 2, min_copies: 1, size: 512m } }
 `;
 
 /** A client's machine, and the URL that it loads. */

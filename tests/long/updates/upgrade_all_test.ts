@@ -53,7 +53,7 @@ Deno.test("one command upgrades three nodes under load, and no request fails", a
     "--volume",
     "notes:/data:copies=2",
   );
-  await untilInSync(cluster, { name: "notes", count: 2 });
+  await untilInSync(cluster, { name: "notes", count: 3 });
 
   await step(t, "a missing file, a refused login and a stopped agent change nothing", async () => {
     assert.match((await upgrade(`${good}/hypercore-linux-${CPU}`)).err, /n2 needs the package/);

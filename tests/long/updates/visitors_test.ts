@@ -27,7 +27,7 @@ function compose(changes: object): string {
   return JSON.stringify({
     name: "shop",
     services: { web },
-    volumes: { data: { "x-hypercore": { copies: 2, size: "256m" } } },
+    volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "256m" } } },
   });
 }
 
