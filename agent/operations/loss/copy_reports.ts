@@ -22,13 +22,13 @@ export async function listCopies(files: CopyFiles): Promise<Omit<ListCopiesRespo
     const stamp = await files.has(id) ? (await files.get(id).mirror.inspect()).stamp : undefined;
     if (stamp !== undefined) stamps[id] = encodeStamp(stamp);
   }
-  return { stamps, refusesCopies: await files.refusal(0) !== undefined };
+  return { stamps, refusesCopies: !files.isDeparting && await files.refusal(0) !== undefined };
 }
 
 /**
  * Asks the live nodes about their volume copies, and adds their reports to a snapshot of the cluster state.
- * Asks only the nodes whose reports can affect the plan for recovering from a lost node. Throws if a node
- * does not respond, because the plan could otherwise miss the newest data.
+ * Asks only the nodes whose reports can affect the plan for recovering from a lost node. Throws if the node
+ * of an outdated copy does not respond, because the plan could otherwise miss the newest data.
  */
 export async function addCopyReports(
   snapshot: Snapshot,
@@ -40,14 +40,19 @@ export async function addCopyReports(
     .filter((each) => nodes.get(each.holder)?.life !== "live" && liveMirrors(snapshot, each).length === 0)
     .flatMap(copiesOf);
   const hasMinimum = registers.some((each) => minCopiesOf(each) > 1);
+  const hasOutdated = (id: string) => outdated.some((copy) => copy.nodeId === id);
   const asked = [...nodes.values()].filter(({ id, life }) =>
-    life === "live" && (hasMinimum || outdated.some((copy) => copy.nodeId === id))
+    life === "live" && (hasMinimum || hasOutdated(id))
   );
   const calls = new Semaphore(CONCURRENCY);
   await Promise.all(asked.map(async (node) => {
     const { stamps, refusesCopies } = node.id === nodeId
       ? await listCopies(copyFiles)
-      : await calls.run(() => network.client(LossPeerService, node.id).listCopies({}, { signal }), signal);
+      : await calls.run(() => network.client(LossPeerService, node.id).listCopies({}, { signal }), signal)
+        .catch((error) => {
+          if (signal.aborted || hasOutdated(node.id)) throw error;
+          return { stamps: {} as Record<string, string>, refusesCopies: false };
+        });
     node.stamps = new Map(Object.entries(stamps).map(([id, text]) => [id, decodeStamp(text)]));
     node.refusesCopies = refusesCopies;
   }));

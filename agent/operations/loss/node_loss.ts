@@ -19,7 +19,8 @@ import type { RequestRecords } from "../../cluster/state/request_records.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
-import { lowerMinCopies, promote, promoteOutdated } from "../../storage/mirrors/core/steps.ts";
+import { lowerMinimum } from "../../storage/mirrors/core/spare_steps.ts";
+import { promote, promoteOutdated } from "../../storage/mirrors/core/steps.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -29,7 +30,13 @@ import type { Placer } from "../../scheduling/placement/placer.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { abandon, remove } from "../../storage/volumes/core/epochs.ts";
-import { hasImage, isInSyncOn, loweredWarning, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
+import {
+  hasImage,
+  isInSyncOn,
+  loweredSince,
+  loweredWarning,
+  mirrorsInSync,
+} from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { noMajority, type Registers } from "../../storage/volumes/registers.ts";
@@ -196,10 +203,13 @@ export class NodeLoss {
       }
       const note = (value: string) => events.emit(nodeName, { case: "note", value }, { isShared: true });
       note(`${by} has declared ${lost} lost`);
+      const others = registers.records.registers().filter(({ id }) =>
+        !plan.lowered.some(({ register }) => register.id === id)
+      );
       await this.#replaceVoters(plan, options);
       await this.#exclude(plan, options);
       for (const { register, count } of plan.lowered) {
-        await registers.change(registers.records.get(register.id)!, lowerMinCopies(count));
+        await registers.change(registers.records.get(register.id)!, lowerMinimum(count));
         const text = loweredWarning(register, count);
         note(text);
         report({ text });
@@ -213,6 +223,8 @@ export class NodeLoss {
             .finally(() => startingIn(group).forEach((workload) => order.finish(workload)))
         ),
       );
+      // A volume's primary also lowers a default minimum, if the remaining nodes lack the space for its data.
+      for (const text of loweredSince(others, registers.records)) report({ text });
     } finally {
       await lock.release();
     }
@@ -552,7 +564,7 @@ export interface AbandonedVolumesOptions {
   registers: Pick<Registers, "records" | "read">;
   restorer: Pick<Restorer, "open">;
   offsite: Pick<Offsite, "openBackup">;
-  volumes: Pick<NodeVolumes, "restores">;
+  volumes: Pick<NodeVolumes, "restores" | "copies">;
 }
 
 /**
@@ -588,7 +600,11 @@ export async function restoreAbandoned(
       : restorer.open(register, { ...choice, isExact: true });
     planned.push({ register, ...await backup });
   }
-  if (planned.length > 0) await volumes.restores.replaceAbandoned(planned);
+  if (planned.length === 0) return;
+  await volumes.restores.replaceAbandoned(planned);
+  await volumes.copies.mirrors?.fitMinCopies(planned.map(({ register }) => register.name), {
+    keepsExplicit: true,
+  });
 }
 
 export interface ReceivedMovesOptions {

@@ -9,7 +9,7 @@ import { onBehalfOf } from "../../rpc/principal.ts";
 import { sendUnused } from "../../scheduling/moves/unused_volumes.ts";
 import { versionName } from "../../storage/images/image_records.ts";
 import { actionForFile } from "../../storage/mirrors/core/steps.ts";
-import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
+import { copiesOf, loweredSince } from "../../storage/volumes/core/mirroring.ts";
 import { someOf } from "../loss/core/snapshot.ts";
 import { kindOf, listNodeContents, nameOf } from "./node_contents.ts";
 import { type Call, POLL_MS, refusal, type RemovalContext } from "./context.ts";
@@ -82,8 +82,12 @@ export class NodeRemoval {
       // Announce this node's removal only after its workloads have moved away. The announcement makes other
       // nodes replace this node's volume copies. Until then, a workload that is unhealthy on its new node can
       // still move back to its copy here.
+      const { records } = this.#context.storage.registers;
+      const before = records.registers();
       announcement.use(local.announceRemoval());
       yield* this.#moveData();
+      // A volume's primary lowers a default minimum if no other node can take this node's copy.
+      yield* loweredSince(before, records);
     } finally {
       // Release the cluster-wide lock on node removals now, because this node cannot release it after it has
       // left the cluster. Other removals still cannot start, because this node has announced that it is being

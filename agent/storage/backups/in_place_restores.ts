@@ -13,7 +13,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
 import { type Connect, type Participant, type Report, runInLockstep } from "./lockstep.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
-import type { Offer } from "../volumes/core/restore_steps.ts";
+import { loweredWarning } from "../volumes/core/mirroring.ts";
+import { lowersMinimum, type Offer } from "../volumes/core/restore_steps.ts";
 
 /** Initial and maximum delay before a volume's primary retries a failed restore step, in milliseconds. */
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
@@ -230,6 +231,7 @@ export class InPlaceRestores implements AsyncDisposable {
         `Cannot restore volume "${left}": ${reason}; repeat the restore`,
       );
     }
+    problems.push(...offers.filter(lowersMinimum).map(({ register }) => loweredWarning(register, 1)));
     problems.push(...await this.#options.restores.awaitReadable(names, signal));
     problems.push(...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? []);
     return { keptAs, problems };

@@ -52,6 +52,7 @@ export async function recreateVolume(
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
   return [
+    ...await volumes.copies.mirrors?.fitMinCopies([name], { keepsExplicit: true }) ?? [],
     ...await volumes.restores.awaitReadable([name], signal),
     ...await volumes.copies.mirrors?.awaitCopies([name], signal) ?? [],
   ];

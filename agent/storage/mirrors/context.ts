@@ -15,6 +15,7 @@ import type { CopyNodes } from "./copy_nodes.ts";
 import type { ResyncOrder } from "./core/resync_order.ts";
 import type { EligibleNodes } from "./eligible_nodes.ts";
 import type { MirrorSpread } from "./mirror_spread.ts";
+import type { Spares } from "./spares.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
 /** The dependencies that the components for mirrored volumes share. */
@@ -32,6 +33,7 @@ export interface MirrorContext {
   eligible: EligibleNodes;
   spread: MirrorSpread;
   groups: VolumeGroups;
+  spares: Spares;
   resyncs: ResyncOrder;
   manager: Pick<
     WorkloadManager,

@@ -8,6 +8,7 @@ import { MIRROR_FLOOR, type Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { featureLevelOf, SPARE_LEVEL } from "../../cluster/state/core/upgrades.ts";
 import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -28,11 +29,14 @@ const MAX_REASONS = 3;
  */
 const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 
+/** Whether a node can store a volume's copy. `unknown` if it does not respond, or its disk is failing. */
+export type Fit = "fits" | "refuses" | "unknown";
+
 export interface CopyNodesOptions {
-  core: Pick<ClusterCore, "nodes">;
+  core: Pick<ClusterCore, "nodes" | "isMember">;
   membership: Pick<SerfMember, "locate">;
   network: Pick<PeerNetwork, "client" | "peer">;
-  enrolled: Pick<EnrolledNodes, "isDenied">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
 }
 
 /** Chooses the nodes for mirrors, and makes the calls to those nodes. */
@@ -98,6 +102,17 @@ export class CopyNodes {
     return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
   }
 
+  /** Returns the number of members that are not live, and that may store copies when they return. */
+  awayCount(): number {
+    return this.#members().filter((node) => node?.life !== "live" && node?.header?.tags.copies !== "no")
+      .length;
+  }
+
+  /** Returns whether all members know about spares. A member that is away counts with its last known release. */
+  areUpgraded(): boolean {
+    return this.#members().every((node) => featureLevelOf(node?.header?.tags ?? {}) >= SPARE_LEVEL);
+  }
+
   client(nodeId: string): Client<typeof CopyService> {
     return this.#options.network.client(CopyService, nodeId);
   }
@@ -155,6 +170,23 @@ export class CopyNodes {
   }
 
   /**
+   * Asks whether the copy `id` (or a new copy, without `id`) can occupy `neededBytes` on its node. With
+   * `reclaims`, the node deletes unused images if necessary. Never throws.
+   */
+  async fit(
+    copy: { id?: string; nodeId: string },
+    options: { neededBytes: number; reclaims?: boolean },
+  ): Promise<Fit> {
+    const response = this.canStore(copy.nodeId)
+      ? await this.#probe(copy, options).catch(() => undefined)
+      : undefined;
+    if (response === undefined) return "unknown";
+    return response.refusal === "" && options.neededBytes <= (response.roomBytes ?? Infinity)
+      ? "fits"
+      : "refuses";
+  }
+
+  /**
    * Returns how many bytes the copy `id` (or a new copy, without `id`) can occupy on its node. The node
    * deletes unused images if it has less than `neededBytes`.
    */
@@ -183,15 +215,19 @@ export class CopyNodes {
 
   /**
    * Asks a node how much free disk space it has for a volume's copy. If that is less than `neededBytes`, asks
-   * again, and lets the node delete unused images first.
+   * again, and lets the node delete unused images first, unless `reclaims` is false.
    */
   async #probe(
     { id: copyId, nodeId }: { id?: string; nodeId: string },
-    { neededBytes = 0, signal }: { neededBytes?: number; signal?: AbortSignal },
+    { neededBytes = 0, reclaims = true, signal }: {
+      neededBytes?: number;
+      reclaims?: boolean;
+      signal?: AbortSignal;
+    },
   ) {
     const request = { copyId, neededBytes };
     const response = await this.client(nodeId).probe(request, { signal });
-    if (neededBytes === 0 || neededBytes < (response.roomBytes ?? Infinity)) return response;
+    if (!reclaims || neededBytes === 0 || neededBytes < (response.roomBytes ?? Infinity)) return response;
     return await this.client(nodeId).probe({ ...request, reclaims: true }, { signal, timeoutMs: RECLAIM_MS });
   }
 
@@ -232,6 +268,17 @@ export class CopyNodes {
         return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes, hashedBlocks, exportFailure };
       },
     };
+  }
+
+  /** Returns the members, with undefined for each that this agent has not heard of since it started. */
+  #members() {
+    const { core, enrolled } = this.#options;
+    const known = core.nodes().filter(({ id, kind, life }) =>
+      kind === "hypercore" && (life !== "left" || core.isMember(id))
+    );
+    const byId = new Map(known.map((node) => [node.id, node]));
+    const ids = new Set([...byId.keys(), ...enrolled.everyone.map(({ id }) => id)]);
+    return [...ids].filter((id) => !this.isRevoked(id)).map((id) => byId.get(id));
   }
 
   #live() {

@@ -98,6 +98,8 @@ export function copyService(
   };
   return {
     async probe({ neededBytes, copyId, reclaims }) {
+      // Fail rather than refuse, because a refusal means that this node will not have room after its return either.
+      if (files.isDeparting && copyId === "") throw new RuntimeError("unavailable", "it is shutting down");
       if (reclaims) await files.reclaim(neededBytes, copyId);
       return {
         refusal: copyId === "" ? await files.refusal(neededBytes) ?? await files.portRefusal() : "",

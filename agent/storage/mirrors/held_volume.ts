@@ -104,12 +104,17 @@ export class HeldVolume {
   defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
-  readonly #tasks: Record<"stalls" | "watch" | "repair" | "track" | "upkeep" | "compare", Task> = {
+  readonly #tasks: Record<"stalls" | "watch" | "repair" | "track" | "upkeep" | "spare" | "compare", Task> = {
     stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.failure) },
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
     upkeep: { everyMs: MAINTENANCE_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
+    spare: {
+      everyMs: MAINTENANCE_MS,
+      work: () =>
+        this.#mayRepair && !this.#isBusy ? this.#context.spares.review(this.mount.value) : undefined,
+    },
     compare: {
       everyMs: MAINTENANCE_MS,
       retryMs: RETRY_MS,

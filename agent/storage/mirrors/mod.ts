@@ -40,6 +40,7 @@ import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
 import { clusterMirrors, localMirrors } from "./mirror_service.ts";
 import { DEFAULT_KEY, SettingsManager } from "./settings.ts";
+import { Spares } from "./spares.ts";
 import { Takeovers } from "./takeovers.ts";
 import { MirrorSpread } from "./mirror_spread.ts";
 import { VolumeGroups } from "./volume_groups.ts";
@@ -194,6 +195,8 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
 function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext {
   const { config, nodeId, network, enrolled, registers, files, manager, volumes, apps, move, log } = options;
   const { core, membership, events } = options.cluster;
+  const nodes = new CopyNodes({ core, membership, network, enrolled });
+  const groups = new VolumeGroups({ nodeId, records: registers.records, manager, apps });
   return {
     nodeId,
     store: volumes.store,
@@ -203,10 +206,11 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     files,
     writeLosses: options.writeLosses,
     ballast: options.ballast,
-    nodes: new CopyNodes({ core, membership, network, enrolled }),
+    nodes,
     eligible: new EligibleNodes({ eligibility: options.eligibility, signal, log }),
     spread: new MirrorSpread({ nodeId, records: registers.records }),
-    groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
+    groups,
+    spares: new Spares({ nodeId, nodes, groups, files, registers, signal, log }),
     manager,
     apps,
     takeoverQueue: new TakeoverQueue(),
@@ -279,7 +283,7 @@ function mirroredVolumes(
     close: (name) => held.close(name),
     vacate: (name) => held.vacate(name),
     images,
-    fitMinCopies: (names) => settings.fitMinCopies(names),
+    fitMinCopies: (names, options) => settings.fitMinCopies(names, options),
     async awaitCopies(names, signal) {
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
       return problems.filter((problem) => problem !== undefined);

@@ -16,6 +16,7 @@ import {
   verdictOf,
 } from "./core/copy_plan.ts";
 import { isDisputed } from "./core/disputes.ts";
+import { SPARE_HEADROOM } from "./core/spare_steps.ts";
 import { addCopy, amend, beginMirroring, recordComparison } from "./core/steps.ts";
 import type { MirroredGroup } from "./eligible_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -378,7 +379,8 @@ export class Repairs {
   }
 
   async #changeCopies(known: Partial<PlacementView> = {}): Promise<void> {
-    const { eligible, signal } = this.#context;
+    const { eligible, spares, signal } = this.#context;
+    await spares.beforeRepair(this.#mount.value);
     const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
     // Ask the mirrors' nodes whether they could run the volume's workloads. Wait for the answers only if a
@@ -406,7 +408,8 @@ export class Repairs {
         !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );
       group.nodeIds = [...group.nodeIds, ...candidates.slice(0, 1).map(({ id }) => id)];
-      await this.#add(candidates).catch((cause) => {
+      const isMovingSpare = this.#context.spares.crampedNodeOf(group.key) !== undefined;
+      await this.#add(candidates, { headroom: isMovingSpare ? SPARE_HEADROOM : 0 }).catch((cause) => {
         if (!change.replacesIneligible) throw cause;
         throw new Error(`a mirror is on a node that cannot run its workloads: ${reasonOf(cause)}`, { cause });
       });
@@ -434,8 +437,10 @@ export class Repairs {
   }
 
   #plan(value: Register, known: Partial<PlacementView> = {}): Plan {
-    const { group, candidates } = this.#candidates();
-    const view = { ...this.#placementView(), candidates, ...known };
+    const { group, candidates: all } = this.#candidates();
+    const crampedId = this.#context.spares.crampedNodeOf(group.key);
+    const candidates = all.filter(({ id }) => id !== crampedId);
+    const view = { ...this.#placementView(crampedId), candidates, ...known };
     const change = nextChange(value, view);
     const best = change?.kind === "add" ? change.candidates.at(0) : undefined;
     return { change, group, isChoice: best !== undefined && !best.hasGroup && best.id !== view.movePeer };
@@ -480,7 +485,8 @@ export class Repairs {
     return id !== undefined && id !== nodeId && nodes.canStore(id) ? id : undefined;
   }
 
-  #placementView(): Omit<PlacementView, "candidates"> {
+  /** The copy on the node `crampedId` is replaced like one on a node that is being removed. */
+  #placementView(crampedId?: string): Omit<PlacementView, "candidates"> {
     const { nodes, spread } = this.#context;
     const { value } = this.#mount;
     const nowMs = performance.now();
@@ -492,7 +498,9 @@ export class Repairs {
       (!isInSync && isDisputed(value, id) && nodes.canStore(nodeId));
     return {
       gone: copiesOf(value).filter(isGone).map(({ id }) => id),
-      leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
+      leaving: copiesOf(value).filter(({ nodeId }) => nodeId === crampedId || nodes.isLeaving(nodeId)).map((
+        { id },
+      ) => id),
       overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
       forNewCopy: (candidates) => spread.emptiestFirst(candidates),
@@ -509,11 +517,12 @@ export class Repairs {
     return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name));
   }
 
-  async #add(candidates: readonly Candidate[]): Promise<void> {
+  /** Adds a copy on the first candidate that has room for the data, and for the fraction `headroom` more. */
+  async #add(candidates: readonly Candidate[], { headroom }: { headroom: number }): Promise<void> {
     const { nodes, spread, signal } = this.#context;
     const mount = this.#mount;
     using _expected = candidates.length === 0 ? undefined : spread.expect(mount.value.id, candidates[0].id);
-    const { allocatedBytes: neededBytes } = await mount.copy.usage();
+    const neededBytes = Math.ceil((await mount.copy.usage()).allocatedBytes * (1 + headroom));
     const [{ id: nodeId, name: nodeName }] = await nodes.choose(candidates, { count: 1, neededBytes });
     // Make an empty change to the volume's replicated state before creating the mirror's file, to verify that
     // a majority is reachable. Otherwise, each failed attempt would leave a file behind.

@@ -9,6 +9,7 @@ import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register } from "../volumes/core/register.ts";
 import type { DiskImage } from "../volumes/core/restore_steps.ts";
+import { hasDefaultMinimum } from "../volumes/core/spare.ts";
 import type { ImageRestores } from "../volumes/mirrored_volumes.ts";
 import type { VolumeContent } from "../volumes/volume_content.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -146,6 +147,7 @@ export class RestoredImages implements ImageRestores {
 
   async confirmMirrors(name: string, { mirrors, stamp }: DiskImage): Promise<MirrorCopy[]> {
     const { value } = this.#mountOf(name);
+    if (mirrors.length === 0 && hasDefaultMinimum(value.mirroring)) return [];
     const equal: MirrorCopy[] = [];
     const reasons: string[] = [];
     for (const mirror of mirrors) {
@@ -209,6 +211,9 @@ export class RestoredImages implements ImageRestores {
    * Chooses the nodes for the mirrors of a restored volume. Prefers the nodes of its current mirrors if they
    * have space, because they also mirror the volumes that fail over together with it. Other nodes are used
    * only to reach `min_copies`. `takenBytes` has the space that other volumes will need, by node id.
+   *
+   * Returns no nodes for a volume with the default minimum if the others lack room. The restore then lowers the
+   * minimum. It does not do so only because the other nodes are away.
    */
   async #chooseMirrors(
     register: Register,
@@ -219,13 +224,19 @@ export class RestoredImages implements ImageRestores {
     const groupNodes = copiesOf(register).map(({ nodeId }) => nodeId);
     const candidates = nodes.candidates(key, { members, groupNodes }).filter(({ id }) => id !== selfId)
       .sort((a, b) => Number(b.hasGroup) - Number(a.hasGroup) || Number(b.isEligible) - Number(a.isEligible));
+    const neededBytes = (id: string) => dataBytes + (takenBytes?.get(id) ?? 0);
     const chosen: MirrorCopy[] = [];
     const reasons: string[] = [];
     for (const { id: nodeId, name: nodeName, hasGroup } of candidates) {
       if (chosen.length + 1 >= (hasGroup ? register.mirroring!.wanted : minCopiesOf(register))) break;
-      const reason = await nodes.refusal(nodeId, dataBytes + (takenBytes?.get(nodeId) ?? 0));
+      const reason = await nodes.refusal(nodeId, neededBytes(nodeId));
       if (reason === "") chosen.push({ id: randomId(), nodeId, nodeName, isInSync: false });
       else if (reasons.length < register.mirroring!.wanted) reasons.push(`${nodeName}: ${reason}`);
+    }
+    if (chosen.length === 0 && hasDefaultMinimum(register.mirroring)) {
+      for (const { id: nodeId } of candidates) {
+        if (await nodes.fit({ nodeId }, { neededBytes: neededBytes(nodeId) }) === "refuses") return [];
+      }
     }
     return requireEnough(chosen, { register, reasons });
   }

@@ -31,7 +31,8 @@ import {
 import type { MirrorRequest, PlannedCopies } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { placementProblem } from "./copy_room.ts";
-import { amend, lowerMinCopies, raiseDefaultMinimum, setCopies, setMinCopies } from "./core/steps.ts";
+import { lowerMinimum } from "./core/spare_steps.ts";
+import { amend, raiseDefaultMinimum, setCopies, setMinCopies } from "./core/steps.ts";
 import {
   copiesAfterSet,
   type CopiesChoice,
@@ -338,12 +339,14 @@ export class SettingsManager {
    * Lowers the `min_copies` of these volumes to what the cluster can provide, and returns warnings.
    * Implements `MirroredVolumes.fitMinCopies`.
    */
-  async fitMinCopies(names: readonly string[]): Promise<string[]> {
-    const { groups, files, nodes, registers, nodeId } = this.#context;
+  async fitMinCopies(names: readonly string[], { keepsExplicit = false } = {}): Promise<string[]> {
+    const { groups, files, nodes, registers, spares, nodeId } = this.#context;
     const warnings: string[] = [];
     for (const name of names) {
       const known = groups.own(name);
       if (known === undefined || minCopiesOf(known) === 1) continue;
+      const isDefault = hasDefaultMinimum(known.mirroring);
+      if (keepsExplicit && !isDefault) continue;
       const neededBytes = await this.#dataBytes(name);
       const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
       const fits = (count: number) =>
@@ -351,9 +354,12 @@ export class SettingsManager {
       if (!hasImage(known)) await files.reclaim(neededBytes);
       const isPossible = hasImage(known) || await files.refusal(neededBytes) === undefined;
       let count = isPossible ? minCopiesOf(known) : 1;
-      while (!await fits(count - 1)) count--;
+      if (!isDefault) { while (!await fits(count - 1)) count--; }
+      else if (await spares.hasTooFewNodes([{ value: known, dataBytes: neededBytes }], { reclaims: true })) {
+        count = 1;
+      }
       if (count === minCopiesOf(known)) continue;
-      await registers.change(known, lowerMinCopies(count));
+      await registers.change(known, lowerMinimum(count));
       warnings.push(loweredWarning(known, count));
     }
     return warnings;

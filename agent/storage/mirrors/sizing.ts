@@ -3,8 +3,10 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, growsByItself, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
+import { chosenCopiesOf, hasSpare } from "../volumes/core/spare.ts";
 import type { MirrorContext } from "./context.ts";
 import { firstSize, isNearlyFull, neededSpace, nextSize } from "./core/growth.ts";
+import { limitingSpaces } from "./core/spare_steps.ts";
 import { setOwnSize } from "./core/steps.ts";
 import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -29,7 +31,10 @@ export class Sizing {
     if (!growsByItself(register)) return register.mirroring!.sizeBytes;
     const planned = await this.#repairs.plannedNodes(dataBytes);
     const freeSpaces = await Promise.all(planned.map(({ id }) => this.#freeSpace({ nodeId: id })));
-    return firstSize(dataBytes, [await this.#context.files.freeBytes() + dataBytes, ...freeSpaces]);
+    return firstSize(dataBytes, [
+      await this.#context.files.freeBytes() + dataBytes,
+      ...limitingSpaces(register, freeSpaces),
+    ]);
   }
 
   /**
@@ -45,11 +50,14 @@ export class Sizing {
     // restore has set aside.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // Grow the volume only while all its copies are in sync. A copy that is out of sync may be on a full
-    // disk. Growing would also invalidate the bitmap of the blocks that this copy has missed.
+    // disk. Growing would also invalidate the bitmap of the blocks that this copy has missed. But a volume that
+    // is nearly full does not wait for its spare.
     const mirrors = mirrorsInSync(value);
     const state = await mount.copy.primary.fileSystem();
-    const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
-    if (!isComplete || state === undefined || state.isDamaged) return;
+    const awaited = hasSpare(value.mirroring) && isNearlyFull(level)
+      ? chosenCopiesOf(value.mirroring)
+      : Math.max(copiesOf(value).length, value.mirroring!.wanted);
+    if (mirrors.length + 1 < awaited || state === undefined || state.isDamaged) return;
     if (state.filledBytes < value.mirroring!.sizeBytes) return;
     // If growing the volume would restart its workloads or abort a backup, wait until the volume is nearly
     // full.
@@ -62,7 +70,7 @@ export class Sizing {
     const freeSpaces = await Promise.all(
       mirrors.map(async (each) => await this.#freeSpace({ ...each, neededBytes }) ?? 0),
     );
-    const next = nextSize({ sizeBytes, level }, [roomBytes, ...freeSpaces]);
+    const next = nextSize({ sizeBytes, level }, [roomBytes, ...limitingSpaces(value, freeSpaces)]);
     if (next !== undefined && growsByItself(await mount.change(setOwnSize(mount.primary, next)))) {
       note(`volume "${mount.name}" grows to ${formatSize(next)}`);
     }

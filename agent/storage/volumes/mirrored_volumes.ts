@@ -143,8 +143,11 @@ export interface MirroredVolumes {
    */
   vacate(name: string): Promise<void>;
   readonly images: ImageRestores;
-  /** Lowers `min_copies` of recovered volumes to the number of copies that this cluster can keep. Returns a warning for each change. */
-  fitMinCopies(names: readonly string[]): Promise<string[]>;
+  /**
+   * Lowers `min_copies` of recovered volumes to what this cluster can keep. Returns a warning for each change. With
+   * `keepsExplicit`, lowers only default minimums.
+   */
+  fitMinCopies(names: readonly string[], options?: { keepsExplicit: boolean }): Promise<string[]>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
   /**

@@ -88,8 +88,12 @@ function rebootBlockers(view: RebootView): string[] {
   if (ofNodes.length > 0) return ofNodes;
   if (liveMemberCount < memberCount) return [`only ${liveMemberCount} of ${memberCount} nodes are reachable`];
   const unsynced = volumes.filter((volume) => volume.node !== "" && isMirrored(volume) && !isInSync(volume));
+  const short = volumes.filter((volume) =>
+    isInSync(volume) && needsAllCopies(volume) && volume.copies.length < volume.wantedCopies
+  );
   return [
     ...unsynced.length === 0 ? [] : [`not all copies of ${namesOf(unsynced)} are in sync`],
+    ...short.length === 0 ? [] : [`a copy of ${namesOf(short)} is missing, and writes need all the others`],
     ...failbacks.map(({ application, node, dueAtMs }) =>
       `"${application}" has not yet failed back to ${node}, which is due at ${
         formatTime(BigInt(Math.round(dueAtMs)))
@@ -99,13 +103,26 @@ function rebootBlockers(view: RebootView): string[] {
 }
 
 function safeLines({ volumes, memberCount }: RebootView): string[] {
-  const plain = volumes.filter((volume) => volume.usedBy !== "" && !isMirrored(volume));
+  const used = volumes.filter(({ usedBy }) => usedBy !== "");
+  const plain = used.filter((volume) => !isMirrored(volume));
+  const strict = used.filter(needsAllCopies);
+  const exposed = used.filter(({ hasDefaultMinimum, minCopies }) => hasDefaultMinimum && minCopies === 1);
   return [
     `It is safe to reboot one node. All ${memberCount} nodes are up, all copies are in sync, and no failback is pending.`,
     ...plain.length === 0 ? [] : [
       `Services that use ${
         namesOf(plain)
       } will stop while their node reboots, because that data has no mirror.`,
+    ],
+    ...strict.length === 0 ? [] : [
+      `Services that use ${
+        namesOf(strict)
+      } will stop while a node with a copy reboots, because min_copies needs every copy.`,
+    ],
+    ...exposed.length === 0 ? [] : [
+      `Writes to ${
+        namesOf(exposed)
+      } will be confirmed on one node while the other reboots, because there is no spare copy.`,
     ],
   ];
 }
@@ -129,6 +146,11 @@ async function readView(api: Api, signal: AbortSignal): Promise<RebootView | str
 
 function isMirrored({ wantedCopies }: Volume): boolean {
   return wantedCopies > 1;
+}
+
+/** Returns whether a volume confirms no write without any one of its copies. */
+function needsAllCopies({ copies, minCopies }: Volume): boolean {
+  return minCopies > 1 && copies.length <= minCopies;
 }
 
 function isInSync({ copies }: Volume): boolean {

@@ -67,9 +67,9 @@ export const TAG = {
 
 /**
  * Rises with each release that adds a feature that all members must support before it can be used. Level 1
- * added Docker's socket and network shares.
+ * added Docker's socket and network shares, and level 2 the spare copy of a mirrored volume.
  */
-export const FEATURE_LEVEL = 1;
+export const FEATURE_LEVEL = 2;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
 export const PROTOCOL_VERSION = String(FORMATS.protocol);

@@ -1,6 +1,14 @@
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "./cluster_core.ts";
-import { FEATURE_LEVEL, TAG } from "./tags.ts";
+import { TAG } from "./tags.ts";
+
+/** The feature level from which a node knows the spare copies of volumes. */
+export const SPARE_LEVEL = 2;
+
+/** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
+export function featureLevelOf(tags: Readonly<Record<string, string>>): number {
+  return Number(tags[TAG.featureLevel] ?? 0);
+}
 
 /**
  * Throws `precondition` if a member runs release 0.4.0, which would ignore or reject `feature`. A member that
@@ -13,7 +21,7 @@ export function requireUpgraded(
 ): void {
   const outdated = core.nodes().filter(({ id, isSelf, kind, life, header }) =>
     !isSelf && kind === "hypercore" && (life !== "left" || core.isMember(id)) && header !== undefined &&
-    Number(header.tags[TAG.featureLevel] ?? 0) < FEATURE_LEVEL
+    featureLevelOf(header.tags) === 0
   );
   if (outdated.length === 0) return;
   throw new RuntimeError(

@@ -17,11 +17,13 @@ import {
   mirrorWarnings,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { adviseOnDiscarded } from "../../../storage/volumes/discarded_volumes.ts";
 import { damagedBackups } from "./backup_damage.ts";
 import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
 import { OUTCOMES, type PredictedOutcome } from "./forecast.ts";
 import { diskFindings, limitFindings } from "./limit_findings.ts";
+import { discardedNames, usedAmong } from "./lost_copies.ts";
 import { networkFindings } from "./network_findings.ts";
 import {
   backupCommand,
@@ -37,6 +39,7 @@ import {
   someOf,
   type WorkloadInfo,
 } from "./snapshot.ts";
+import { spareDecision, spareFindings } from "./spare_findings.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 import { conditionRemedy, conditionText } from "../../../cluster/state/core/liveness/conditions.ts";
 import { UPGRADE_RESTIC } from "../../../storage/backups/restic_version.ts";
@@ -167,6 +170,11 @@ function downOf(
   const up = new Set(workloads.filter(isUp).map(shortName));
   const down = workloads.filter((workload) => !up.has(shortName(workload)));
   if (down.length === 0) return undefined;
+  const [lost] = down.flatMap((workload) => usedAmong(discardedNames(snapshot), workload));
+  if (lost !== undefined) {
+    const text = `down now: ${someOf(down.map(shortName))}, because the data of volume ${lost} is lost`;
+    return { status: "critical", outcome: "down", text, remedy: adviseOnDiscarded(lost) };
+  }
   const homes = down.flatMap(({ nodeId, directoryNodeId, volumes }) =>
     nodeId ?? directoryNodeId ?? volumes.map(({ register }) => register.holder)
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
@@ -289,6 +297,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...damagedBackups(snapshot),
     ...lateOffsite(snapshot),
     ...volumeProblems(snapshot),
+    ...spareFindings(snapshot),
   ];
 }
 
@@ -630,7 +639,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         topic: "copies",
         subject,
         text,
-        remedy: decision ??
+        remedy: decision ?? spareDecision(snapshot, volume.register) ??
           `wait for the repair. If the warning stays, look for the reason in "hypercore volume list"`,
         blamed,
       });

@@ -424,7 +424,9 @@ export class Forecast {
     const count = minCopiesOf(register);
     const { name } = register;
     if (count === 1) return undefined;
-    const able = this.#live.filter((node) => node.id !== nodeId && canHaveCopy(node, register));
+    const able = this.#live.filter((node) =>
+      node.id !== nodeId && (isInSyncOn(register, node.id) || (canHaveCopy(node, register) && !isFull(node)))
+    );
     return able.length >= count ? undefined : {
       ...inBothTenses((are) =>
         `too few nodes ${are} left for the ${count} copies that min_copies of volume ${name} requires`
@@ -598,6 +600,12 @@ export function noCapacity({ milliCpus, memoryMib }: Resources): Blocker {
     reason: `no other node has ${cpus}${memoryMib} MiB of free memory for it`,
     remedy: "add a node or more memory, or lower what the workloads use and reserve",
   };
+}
+
+/** Returns whether a node's disk is known to have no free space beyond its reserve. */
+function isFull({ probe }: NodeInfo): boolean {
+  return probe !== undefined &&
+    Number(probe.diskFreeBytes) < probe.diskReserve * Number(probe.diskTotalBytes);
 }
 
 /** Words a reason twice: as a forecast ("would be"), and as a fact ("are"). */

@@ -2,7 +2,8 @@ import { givenSize } from "../../../storage/mirrors/core/mirror_settings.ts";
 import { formatSize, reserveOf } from "../../../../runtime/disk_level.ts";
 import { MAX_JOURNAL_BYTES } from "../../../../runtime/mirror/contract.ts";
 import { isNearlyUsedUp } from "../../../spec/limits.ts";
-import { copiesOf, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import { chosenCopiesOf, explicitMinimumOf } from "../../../storage/volumes/core/spare.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
@@ -160,17 +161,16 @@ function groupOf(register: Register, { workloads }: Snapshot) {
  * settings.
  */
 function renewal(register: Register, group: readonly Register[]): string[] {
-  const { wanted, snapshots } = register.mirroring!;
+  const { snapshots } = register.mirroring!;
+  const minCopies = explicitMinimumOf(register.mirroring);
   const plain = [register.name, "--copies 1"];
-  const image = [register.name, `--copies ${wanted}`];
+  const image = [register.name, `--copies ${chosenCopiesOf(register.mirroring)}`];
   if (snapshots) {
     plain.push("--no-snapshots");
     image.push("--snapshots");
   }
-  if (minCopiesOf(register) > 1) {
-    plain.push("--min-copies 1");
-    image.push(`--min-copies ${minCopiesOf(register)}`);
-  }
+  if (minCopies > 1) plain.push("--min-copies 1");
+  if (minCopies > 0) image.push(`--min-copies ${minCopies}`);
   const commands = [plain, image];
   for (const { name, mirroring } of group) {
     if (mirroring === undefined || givenSize(mirroring) === 0) continue;

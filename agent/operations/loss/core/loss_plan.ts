@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { isAnonymous, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
+import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
@@ -22,7 +22,7 @@ import {
   type VolumeInfo,
   type WorkloadInfo,
 } from "./snapshot.ts";
-import { chooseOutdated, minimumsToLower, unusedCopies } from "./lost_copies.ts";
+import { chooseOutdated, discardedNames, minimumsToLower, unusedCopies, usedAmong } from "./lost_copies.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import { checkoutCommand } from "../../../spec/advice.ts";
 
@@ -217,8 +217,7 @@ function groupPlans(loss: Loss): GroupPlan[] {
     nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(directoryNodeId) ||
       volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
   );
-  const discardedBefore = (snapshot.discarded ?? []).map(({ name }) => name)
-    .filter((name) => !snapshot.volumes.some(({ register }) => register.name === name));
+  const discardedBefore = discardedNames(snapshot);
   const plan = (volumes: readonly VolumeInfo[], workloads: readonly WorkloadInfo[]): GroupPlan => {
     const lost = volumes.filter(isLost);
     const moved = workloads.filter((workload) => completesMove(workload, loss));
@@ -461,15 +460,13 @@ function obstacleOf(
   workload: WorkloadInfo,
   gone: readonly string[],
 ): Pick<GroupPlan["workloads"][number], "obstacle" | "awaitsData"> {
-  const { request, request: { replica } } = workload;
   const obstacle = blockerOf(workload);
-  const names = gone.filter((name) =>
-    requestedVolumes(request).includes(name) ||
-    (replica !== undefined && slotOfVolume(name) === replica.slotId)
-  );
+  const names = usedAmong(gone, workload);
   if (obstacle !== undefined || names.length === 0) return { obstacle };
   const choices = names.map((name) => `the data of volume ${name} is gone; ${adviseOnDiscarded(name)}`);
-  const next = replica === undefined ? `Then run "hypercore node lost" again` : "It then starts by itself";
+  const next = workload.request.replica === undefined
+    ? `Then run "hypercore node lost" again`
+    : "It then starts by itself";
   return { obstacle: `${choices.join("; also, ")}. ${next}`, awaitsData: true };
 }
 

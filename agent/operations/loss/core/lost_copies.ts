@@ -4,10 +4,13 @@
  * @module
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
+import { slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
 import { hasDiverged } from "../../../storage/mirrors/core/lineage.ts";
 import { copiesOf, KEPT_FILE, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../../../storage/volumes/core/register.ts";
-import type { NodeInfo, Snapshot } from "./snapshot.ts";
+import { COPIES_WITH_SPARE, hasDefaultMinimum } from "../../../storage/volumes/core/spare.ts";
+import type { NodeInfo, Snapshot, WorkloadInfo } from "./snapshot.ts";
 
 /**
  * A copy of a volume that is out of sync but still usable. It contains the file system as a power cut would
@@ -63,7 +66,8 @@ export function unusedCopies(
 
 /**
  * Returns the volumes whose `min_copies` can no longer be met without the nodes `ids`, each with the `count`
- * of copies that is still possible.
+ * of copies that is still possible. A default minimum falls to 1 as soon as there is no node for the spare, since
+ * every reboot would otherwise stop the volume's workloads. Nodes that are only away still count.
  */
 export function minimumsToLower(
   { nodes, volumes }: Snapshot,
@@ -73,6 +77,9 @@ export function minimumsToLower(
   return volumes.flatMap(({ register }) => {
     if (minCopiesOf(register) === 1) return [];
     const able = left.filter((node) => canHaveCopy(node, register));
+    if (hasDefaultMinimum(register.mirroring)) {
+      return able.length < COPIES_WITH_SPARE ? { register, count: 1 } : [];
+    }
     return able.length < minCopiesOf(register) ? { register, count: Math.max(1, able.length) } : [];
   });
 }
@@ -81,6 +88,22 @@ export function minimumsToLower(
 export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Register): boolean {
   return copiesOf(register).some(({ nodeId }) => nodeId === id) ||
     !(refusesCopies || tags.copies === "no");
+}
+
+/** Returns the names of the volumes that `node lost` has discarded, and that nothing has replaced yet. */
+export function discardedNames({ discarded = [], volumes }: Snapshot): string[] {
+  return discarded.map(({ name }) => name).filter((name) =>
+    !volumes.some(({ register }) => register.name === name)
+  );
+}
+
+/** Returns those of the volumes `names` that a workload mounts, or that its image declares. */
+export function usedAmong(names: readonly string[], { request }: WorkloadInfo): string[] {
+  const { replica } = request;
+  return names.filter((name) =>
+    requestedVolumes(request).includes(name) ||
+    (replica !== undefined && slotOfVolume(name) === replica.slotId)
+  );
 }
 
 /**

@@ -8,7 +8,15 @@ import { brokenConstraint, parseConstraints } from "../../../cluster/state/const
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { howToLeave } from "../../../spec/directories.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
-import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  hasImage,
+  isInSyncOn,
+  isMirrored,
+  loweredWarning,
+  minCopiesOf,
+} from "../../../storage/volumes/core/mirroring.ts";
+import { chosenCopiesOf } from "../../../storage/volumes/core/spare.ts";
 import { type Blocker, noCapacity, nodeCheck } from "../../loss/core/forecast.ts";
 import {
   type NodeInfo,
@@ -276,13 +284,19 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
     const hasCopy = (id: string) => copiesOf(register).some(({ nodeId }) => nodeId === id);
     if (!hasCopy(self.id) || !isMirrored(register)) continue;
     const { wanted } = register.mirroring!;
+    const chosen = chosenCopiesOf(register.mirroring);
     const unable = others.filter(({ id }) => !hasCopy(id) && own.copyRefusals.has(id));
     const able = others.length - unable.length;
     const why = unable.length > 0 ? ` (${unable[0].name}: ${own.copyRefusals.get(unable[0].id)})` : "";
     if (able >= wanted) changes.push(`the copy of volume ${name} is replaced by a new copy on another node`);
-    else {
+    else if (able >= chosen) {
+      changes.push(
+        `volume ${name} loses its spare copy, because only ${able} of the other nodes can store one${why}`,
+      );
+      if (minCopiesOf(register) > 1) changes.push(loweredWarning(register, 1));
+    } else {
       obstacles.push(
-        `volume ${name} needs ${wanted} copies, but only ${able} of the other nodes can store one${why}; ` +
+        `volume ${name} needs ${chosen} copies, but only ${able} of the other nodes can store one${why}; ` +
           `add a node, or delete a copy with "hypercore volume set ${name} --copies N"`,
       );
     }

@@ -1,4 +1,4 @@
-import { copiesOf, hasImage, mirrorWarnings } from "../../volumes/core/mirroring.ts";
+import { copiesOf, hasImage, minCopiesOf, mirrorWarnings } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /**
@@ -24,6 +24,9 @@ export function eventsBetween(before: Register, after: Register): string[] {
       ? "no longer in sync"
       : "removed";
     events.push(`the copy of ${volume} on node "${node}" is ${state}`);
+  }
+  if (minCopiesOf(before) !== minCopiesOf(after)) {
+    events.push(`min_copies of ${volume} has changed from ${minCopiesOf(before)} to ${minCopiesOf(after)}`);
   }
   const warnings = mirrorWarnings(after).filter((text) => !mirrorWarnings(before).includes(text));
   return [...events, ...warnings.map((text) => `${volume}: ${text}`)];

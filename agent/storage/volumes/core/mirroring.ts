@@ -7,7 +7,13 @@
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
 import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
-import { chosenCopiesOf, copiesFor, DEFAULT_MIN_COPIES } from "./spare.ts";
+import {
+  chosenCopiesOf,
+  COPIES_WITH_SPARE,
+  copiesFor,
+  DEFAULT_MIN_COPIES,
+  hasDefaultMinimum,
+} from "./spare.ts";
 
 /** File name of the disk image inside a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
@@ -125,8 +131,21 @@ export function shortage(register: Register, count: number): string {
 export function loweredWarning(register: Register, count: number): string {
   const { name } = register;
   const before = minCopiesOf(register);
-  return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ` +
-    `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
+  const remedy = hasDefaultMinimum(register.mirroring)
+    ? `add a node or free space, and it rises again once ${COPIES_WITH_SPARE} copies are in sync`
+    : `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
+  return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ${remedy}`;
+}
+
+/** Returns a {@linkcode loweredWarning} for each volume whose `min_copies` has fallen since its state `before`. */
+export function loweredSince(
+  before: readonly Register[],
+  records: { get(id: string): Register | undefined },
+): string[] {
+  return before.flatMap((register) => {
+    const count = minCopiesOf(records.get(register.id) ?? register);
+    return count < minCopiesOf(register) ? loweredWarning(register, count) : [];
+  });
 }
 
 /**

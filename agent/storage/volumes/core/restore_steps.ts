@@ -5,8 +5,17 @@
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import { rewind } from "./epochs.ts";
-import { copiesOf, growsByItself, hasMinCopies, NO_LIMIT, PLAIN, stagedOf } from "./mirroring.ts";
+import {
+  copiesOf,
+  growsByItself,
+  hasMinCopies,
+  minCopiesOf,
+  NO_LIMIT,
+  PLAIN,
+  stagedOf,
+} from "./mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "./register.ts";
+import { hasDefaultMinimum } from "./spare.ts";
 
 /** Settings of a new volume that begins as a disk image. Like a directory, it has one copy and no fixed size. */
 export const SINGLE_IMAGE: Mirroring = { ...PLAIN, snapshots: true, limitBytes: NO_LIMIT };
@@ -43,7 +52,7 @@ export interface Offer {
 /**
  * Commits an in-place restore: replaces all copies of a volume with the restored ones, so that no former
  * mirror can take over. Rejected if the volume's epoch has changed since its primary prepared the restore, or
- * if there are fewer than `minCopies` restored copies.
+ * if there are fewer than `minCopies` restored copies, unless {@linkcode lowersMinimum} applies.
  */
 export function acceptOffer({ register: known, copyId, image, ...times }: Offer): Update {
   return (current) => {
@@ -52,8 +61,14 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
     const next = { ...current, ...rewind(current, times), copyId, epoch: current.epoch + 1 };
     if (image === undefined) return copiesOf(current).length === 0 ? next : undefined;
     const mirrored = withImage(next, { ...image, mirrors: image.mirrors.filter(isStaged) });
+    if (lowersMinimum({ register: current, image })) mirrored.mirroring!.minCopies = 1;
     return hasMinCopies(mirrored) ? mirrored : undefined;
   };
+}
+
+/** Returns whether a restore lowers a default minimum, because no other node had room for the restored data. */
+export function lowersMinimum({ register, image }: Pick<Offer, "register" | "image">): boolean {
+  return hasDefaultMinimum(register.mirroring) && minCopiesOf(register) > 1 && image?.mirrors.length === 0;
 }
 
 /**
