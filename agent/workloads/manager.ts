@@ -30,7 +30,7 @@ import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
-import { findListeners } from "./listeners.ts";
+import { findListeners } from "./health/listeners.ts";
 import { changeSources } from "./source_changes.ts";
 import type { StartFailures } from "./start_failures.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";

@@ -47,7 +47,7 @@ import {
   type RollingCapacityPlan,
   type Successor,
 } from "./core/rolling_capacity.ts";
-import { rejectSharedDatabase, sharedWrites } from "./core/shared_writes.ts";
+import { rejectSharedDatabase, sharedWrites } from "./changes/shared_writes.ts";
 import { desiredReplicas, type Situation } from "./core/situation.ts";
 import {
   ailingPrimary,
@@ -59,7 +59,7 @@ import {
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./home_node/left_volumes.ts";
-import { findSingleWorkers } from "./single_workers.ts";
+import { findSingleWorkers } from "./changes/single_workers.ts";
 
 export interface PreflightOptions {
   nodeId: string;

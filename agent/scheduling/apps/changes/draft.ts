@@ -12,7 +12,7 @@ import { requestedVolumes } from "../../../spec/mounts.ts";
 import { AppCopies } from "../app_copies.ts";
 import { AppDirectories, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
 import { refusal } from "../check_application.ts";
-import { finalExitNotes } from "../core/final_exits.ts";
+import { finalExitNotes } from "./final_exits.ts";
 import type { InheritedNames } from "../core/host_names.ts";
 import { MAX_APPLICATIONS } from "../core/limits.ts";
 import { changesBetween } from "../core/plan.ts";

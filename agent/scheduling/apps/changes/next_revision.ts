@@ -14,7 +14,7 @@ import { projectContent } from "../app_projects.ts";
 import { refusal } from "../check_application.ts";
 import { isSameCopies } from "../core/copies.ts";
 import { type InheritedNames, withHostnames } from "../core/host_names.ts";
-import { withFinalExits } from "../core/final_exits.ts";
+import { withFinalExits } from "./final_exits.ts";
 import { changesBetween, isNoChange } from "../core/plan.ts";
 import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
 import { isSameBackups, withBackups } from "../core/service_groups.ts";

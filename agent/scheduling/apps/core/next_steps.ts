@@ -13,7 +13,6 @@ import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { hasReason } from "../../../spec/state_reasons.ts";
-import { failedForGood } from "./final_exits.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -36,6 +35,7 @@ import {
   spreadingFailure,
 } from "./partial_revision.ts";
 import {
+  failedForGood,
   failureOf,
   hasCompleted,
   isBeingStopped,

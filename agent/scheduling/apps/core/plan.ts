@@ -19,13 +19,14 @@ import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { declaredCopies, declaredMinCopies } from "./copies.ts";
-import { AFTER_EXIT_FIELD, becomesFinal } from "./final_exits.ts";
 import { replicaCount } from "./releases.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
 const MAX_TEXT = 200;
 /** Placeholder for redacted settings, which can contain secrets. */
 const HIDDEN = "***";
+/** Name under which a plan lists that a deployed service without a restart policy is no longer restarted. */
+export const AFTER_EXIT_FIELD = "after_exit";
 
 /** Returns the change of each service between two revisions; unchanged services have the action "keep". */
 export function changesBetween(
@@ -81,7 +82,7 @@ function actionOf(
 }
 
 function exitChanges(before: Service | undefined, after: Service): FieldChange[] {
-  if (!becomesFinal(before, after)) return [];
+  if (before?.template?.restart !== "" || before.exitIsFinal || !after.exitIsFinal) return [];
   return [
     create(FieldChangeSchema, { field: AFTER_EXIT_FIELD, before: "restarted", after: "not restarted" }),
   ];

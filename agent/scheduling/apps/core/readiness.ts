@@ -4,6 +4,7 @@ import { isHealthy, isRunning, servesUnchecked } from "../../../cluster/state/co
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { hasData } from "../../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
+import { runsOnce } from "../../../spec/restart_policy.ts";
 import {
   CAUTIOUS_UPTIME_MS,
   FIRST_UPTIME_MS,
@@ -111,6 +112,21 @@ export function neverHealthy({ target, instances, rollout }: Situation): string[
  */
 export function hasCompleted({ rollout, instances }: Situation, id: string): boolean {
   return rollout.completedIds.includes(id) || instances.get(id)?.workload.status === "completed";
+}
+
+/**
+ * Returns the ids of the `desired` replicas that have failed and must not run again, including those whose
+ * container has since been lost with its node.
+ */
+export function failedForGood(
+  { instances, rollout }: Situation,
+  desired: readonly DesiredReplica[],
+): string[] {
+  return desired.filter(({ id, release }) => {
+    const status = instances.get(id)?.workload.status;
+    if (status === undefined || status === "stopping") return rollout.failedIds.includes(id);
+    return status === "failed" && runsOnce(release.service!.template!);
+  }).map(({ id }) => id);
 }
 
 /**

@@ -1,5 +1,5 @@
-import { AbortScope } from "../../runtime/lib/async.ts";
-import type { WorkloadContext } from "./context.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import type { WorkloadContext } from "../context.ts";
 
 /** Timeout for reading the sockets of workloads, in milliseconds. Another node waits 5 seconds for the result. */
 const TIMEOUT_MS = 4_000;

@@ -7,11 +7,7 @@
  */
 
 import type { Service, ServiceChange, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { runsOnce } from "../../../spec/restart_policy.ts";
-import type { DesiredReplica, Situation } from "./situation.ts";
-
-/** Name under which a plan lists that the exit of a deployed service becomes final. */
-export const AFTER_EXIT_FIELD = "after_exit";
+import { AFTER_EXIT_FIELD } from "../core/plan.ts";
 
 /**
  * Sets `exitIsFinal` for the services of a new revision. `isDeployed` reports whether a client has just sent
@@ -30,11 +26,6 @@ export function withFinalExits(
   }));
 }
 
-/** Reports whether a service without a restart policy was restarted after a failure, and no longer is. */
-export function becomesFinal(before: Service | undefined, after: Service): boolean {
-  return before?.template?.restart === "" && !before.exitIsFinal && after.exitIsFinal;
-}
-
 /** Returns a note for a plan if these changes make the exit of deployed services final. */
 export function finalExitNotes(changes: readonly ServiceChange[]): string[] {
   const names = changes.filter(({ fields }) => fields.some(({ field }) => field === AFTER_EXIT_FIELD))
@@ -45,19 +36,4 @@ export function finalExitNotes(changes: readonly ServiceChange[]): string[] {
       names.join(", ")
     }. To keep a service running, add "restart: unless-stopped"`,
   ];
-}
-
-/**
- * Returns the ids of the `desired` replicas that have failed and must not run again, including those whose
- * container has since been lost with its node.
- */
-export function failedForGood(
-  { instances, rollout }: Situation,
-  desired: readonly DesiredReplica[],
-): string[] {
-  return desired.filter(({ id, release }) => {
-    const status = instances.get(id)?.workload.status;
-    if (status === undefined || status === "stopping") return rollout.failedIds.includes(id);
-    return status === "failed" && runsOnce(release.service!.template!);
-  }).map(({ id }) => id);
 }

@@ -12,7 +12,7 @@ import { databaseAt } from "../../../../runtime/volumes/databases.ts";
 import { isVolumeName } from "../../../../runtime/volumes/names.ts";
 import { dataPaths } from "../../../spec/directories.ts";
 import { refusal } from "../check_application.ts";
-import { replicaCount } from "./releases.ts";
+import { replicaCount } from "../core/releases.ts";
 
 /** A mount that contains a database's data directory. */
 interface DatabaseMount {

@@ -1,14 +1,14 @@
-import type { AppRevision, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
-import { hasData } from "../../spec/directories.ts";
-import { asBindMounts } from "../../spec/directory_volumes.ts";
-import { isSingle, serviceExpectsTraffic } from "../../spec/traffic.ts";
-import type { WorkloadManager } from "../../workloads/manager.ts";
-import { findListeners } from "../placement/listeners.ts";
-import type { AppStore } from "./app_store.ts";
+import type { AppRevision, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { PeerNetwork } from "../../../cluster/peer/network.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import { hasData } from "../../../spec/directories.ts";
+import { asBindMounts } from "../../../spec/directory_volumes.ts";
+import { isSingle, serviceExpectsTraffic } from "../../../spec/traffic.ts";
+import type { WorkloadManager } from "../../../workloads/manager.ts";
+import { findListeners } from "../../placement/listeners.ts";
+import type { AppStore } from "../app_store.ts";
 
 export interface SingleWorkersOptions {
   nodeId: string;
