@@ -15,6 +15,8 @@ export const STATE_REASONS = {
   "cannot-wake": "it cannot wake",
   /** The process of a stopping replica has exited, and only its container is left to remove. Version 0.4.0 never reports this. */
   "removing-container": "its container is being removed",
+  /** A mirrored volume is mounted only after a comparison or resync, whose progress follows in the text. */
+  "awaits-copies": "it starts once the copies of",
 } as const;
 
 export type ReasonCode = keyof typeof STATE_REASONS;

@@ -4,6 +4,7 @@ import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
 import { needsAdmin } from "../spec/host/host_privileges.ts";
 import { redactRequest } from "../spec/redaction.ts";
+import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { Workload } from "./workload.ts";
 
 /** Converts a workload to its API message. Redacts arguments and the values of environment variables, which may be secret. */
@@ -15,6 +16,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
   const isAboutToStart = (phase === "starting" || phase === "backing-off") &&
     workload.reasonCode === undefined;
   const wait = isAboutToStart ? workload.volumeWait : undefined;
+  const reasonCode: ReasonCode | undefined = wait === undefined ? workload.reasonCode : "awaits-copies";
   return create(WorkloadStateSchema, {
     id,
     sourceRequest: redactRequest(record.request),
@@ -38,7 +40,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     exitReason: record.exitReason,
     notice: [workload.diskWarning ?? record.notice, restoreNotice].filter(Boolean).join("; "),
     reason: wait || reason || (record.exitReason === undefined ? "" : `restarted: ${record.exitReason}`),
-    reasonCode: hasEndedUnseen ? undefined : workload.reasonCode,
+    reasonCode: hasEndedUnseen ? undefined : reasonCode,
     lastSleep: phase === "sleeping" || phase === "running" ? record.lastSleep : undefined,
     health: workload.health?.status,
     healthReason: workload.health?.reason,

@@ -29,6 +29,7 @@ import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { ingressBench } from "./failover/ingress.ts";
 import { failoversBench } from "./failover/failovers.ts";
 import { groupsBench } from "./failover/groups.ts";
+import { powerCutBench } from "./failover/power_cut.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
 import { vmBench } from "./vm.ts";
@@ -59,6 +60,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
+  powercut: { title: "Start after a power cut of all nodes", run: powerCutBench },
   groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
   large: { title: "Backups, restores and copies of much data", run: largeBench },
   moving: { title: "Migrating from Docker", run: migrationBench },

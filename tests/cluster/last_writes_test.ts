@@ -4,25 +4,30 @@ import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { unpackImage } from "../../runtime/mirror/testing/memory_files.ts";
+import type { MemoryCopy } from "../../runtime/mirror/testing/memory_store.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import type { TestNode } from "./nodes.ts";
 
-/** Runs a command line that must succeed, and returns its output. */
-async function cli({ running }: TestNode, line: string): Promise<string> {
+async function run({ running }: TestNode, line: string): Promise<{ code: number; text: string }> {
   const { code, out, err } = await runCli([
     ...line.split(" "),
     "--api",
     `127.0.0.1:${running.apiAddress.port}`,
   ]);
-  assert.equal(code, 0, out + err);
-  return out + err;
+  return { code, text: out + err };
 }
 
-/** Starts a database with three copies in sync, of which writes need two. Returns the primary first. */
+/** Runs a command line that must succeed. */
+async function cli(node: TestNode, line: string): Promise<void> {
+  const { code, text } = await run(node, line);
+  assert.equal(code, 0, text);
+}
+
+/** Starts a database with the default of three copies, of which writes need two. Returns the primary first. */
 async function withThreeCopies(shop: MirroredShop): Promise<TestNode[]> {
+  shop.minCopies = 0;
   const { holder } = await shop.start();
-  await cli(holder, `volume set ${VOLUME} --copies 3 --min-copies 2`);
   await until("all nodes know the copies", () => shop.nodes.every((node) => shop.inSync(node).length === 3));
   return [holder, ...shop.nodes.filter((node) => node !== holder)];
 }
@@ -41,11 +46,15 @@ function registerOn({ running }: TestNode): Register {
   return running.volumeRecords.registers(VOLUME)[0];
 }
 
+function copyOn(shop: MirroredShop, node: TestNode): MemoryCopy {
+  const { id } = registerOn(node).mirroring!.copies.find(({ nodeName }) => nodeName === node.name)!;
+  return shop.blocksOf(node).copy(id, "");
+}
+
 /** Returns the names of the files that a node's copy would have after a power cut. */
 async function storedFiles(shop: MirroredShop, node: TestNode): Promise<string[]> {
-  const { id } = registerOn(node).mirroring!.copies.find(({ nodeName }) => nodeName === node.name)!;
   const dir = `${node.dataDir}/unpacked-${crypto.randomUUID()}`;
-  await unpackImage(shop.blocksOf(node).copy(id, "").image, dir);
+  await unpackImage(copyOn(shop, node).image, dir);
   return readdirSync(dir).sort();
 }
 
@@ -58,6 +67,15 @@ Deno.test("machines that shut down together keep all copies whole and in sync", 
   const mayExit = Promise.withResolvers<void>();
   const end = primary.engine.end.bind(primary.engine);
   primary.engine.end = (...args) => mayExit.promise.then(() => end(...args));
+  const { primary: mounted } = copyOn(shop, primary);
+  const unmount = mounted.unmount.bind(mounted);
+  const answers: boolean[] = [];
+  mounted.unmount = async () => {
+    for (const { running } of mirrors) {
+      answers.push((await running.network.client(CopyService, primary.identity.nodeId).depart({})).isNeeded);
+    }
+    return await unmount();
+  };
 
   const shutdowns = [primary, ...mirrors].map(({ running }) => running.shutDown());
   for (const { name, identity } of mirrors) {
@@ -67,6 +85,7 @@ Deno.test("machines that shut down together keep all copies whole and in sync", 
   mayExit.resolve();
   await Promise.all(shutdowns);
 
+  assert.deepEqual(answers, [true, true], "the mirrors are needed during the unmount");
   for (const node of shop.nodes) assert.deepEqual(await storedFiles(shop, node), ["state"]);
   assert.equal(shop.inSync(primary).length, 3);
   assert.equal(registerOn(primary).mirroring!.isClean, true);
@@ -92,5 +111,52 @@ Deno.test("machines that shut down one after another lose no write", async (t) =
       assert.deepEqual(await storedFiles(shop, node), ["commit", "state"]);
     }
     assert.equal(registerOn(primary).mirroring!.isClean, true);
+  });
+});
+
+Deno.test("what a service saves as it stops is on the mirror when the command returns", async (t) => {
+  await using shop = new MirroredShop();
+  const { holder, mirror } = await shop.start();
+
+  await t.step("stop", async () => {
+    saveAtStop(holder, "stopped");
+    await cli(mirror, "stop shop");
+    assert.deepEqual(await storedFiles(shop, mirror), ["stopped"]);
+  });
+
+  await t.step("down", async () => {
+    await cli(mirror, "start shop");
+    saveAtStop(holder, "removed");
+    await cli(mirror, "down shop");
+    assert.deepEqual(await storedFiles(shop, mirror), ["removed", "stopped"]);
+  });
+});
+
+Deno.test("a mount that has ended uncleanly is reported during and after the repair", async (t) => {
+  await using shop = new MirroredShop();
+  const [primary, other] = await withThreeCopies(shop);
+  await shop.commit(primary, "commit");
+  const shows = (line: string, text: RegExp) =>
+    until(`${line} shows ${text}`, async () => text.test((await run(other, line)).text.replace(/\s+/g, " ")));
+  const mayCompare = Promise.withResolvers<void>();
+  using _unblock = { [Symbol.dispose]: () => mayCompare.resolve() };
+  for (const node of shop.nodes.filter((each) => each !== primary)) {
+    const { mirror } = copyOn(shop, node);
+    const checksums = mirror.checksums.bind(mirror);
+    mirror.checksums = (...args) => mayCompare.promise.then(() => checksums(...args));
+  }
+  await copyOn(shop, primary).primary.abort();
+
+  await t.step("the database says how far the comparison of its copies has come", async () => {
+    const progress = /comparing with n\d, 0 B of \S+ .iB/;
+    const wait = new RegExp(`it starts once the copies of volume "${VOLUME}" are equal: ${progress.source}`);
+    for (const line of ["list -A", "apps shop", "check"]) await shows(line, wait);
+    await shows("volume list", progress);
+    mayCompare.resolve();
+    await until("the database runs", () => shop.runsOn(primary));
+  });
+
+  await t.step("check names the forced unmount", async () => {
+    await shows("check", /It is not known whether data was lost: shop_pg was unmounted by force/);
   });
 });

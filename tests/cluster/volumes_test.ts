@@ -105,5 +105,7 @@ Deno.test("a workload runs only where the data of its volume is, through any nod
   }
   await n1.call(REMOVE, { name: "pg", lost: true });
   await until("n3 knows that the volume is gone", async () => (await volumes(n3)).length === 0);
+  const { answers } = await n3.call("hypercore.v1.LossService/Check", {});
+  assert.match(JSON.stringify(answers), /Data was lost: pg was discarded/);
   assert.equal(await runOnce(n3, "pg", { node: "n3" }), "n3");
 });

@@ -1,4 +1,5 @@
 import { operationText } from "../../../runtime/lib/wording/progress_text.ts";
+import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { MirrorContext } from "./context.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -37,7 +38,9 @@ export class MountWaits {
       .filter(({ volume, kind }) => names.includes(volume) && ["comparison", "catch-up"].includes(kind))
       .sort((a, b) => (a.totalBytes - a.doneBytes) - (b.totalBytes - b.doneBytes));
     return new Map(passes.flatMap((pass) => {
-      const reason = `it starts once the copies of volume "${pass.volume}" are equal: ${operationText(pass)}`;
+      const reason = `${STATE_REASONS["awaits-copies"]} volume "${pass.volume}" are equal: ${
+        operationText(pass)
+      }`;
       return manager.usersOf(pass.volume).map((workload) => [workload, reason] as const);
     }));
   }

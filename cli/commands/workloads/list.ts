@@ -1,5 +1,6 @@
 import { rangeText } from "../../../agent/spec/ports.ts";
-import { replicaName } from "../../../agent/spec/replica_name.ts";
+import { listedName, replicaName } from "../../../agent/spec/replica_name.ts";
+import { hasReason } from "../../../agent/spec/state_reasons.ts";
 import { ClusterService, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -61,8 +62,16 @@ export async function list(given: readonly string[], options: ListOptions, io: I
   if (options.json) await io.out(`${JSON.stringify(workloads, null, 2)}\n`);
   else if (options.quiet) await io.out(workloads.map(({ id }) => `${id}\n`).join(""));
   else if (options.services || options.format === "json") await printForCompose([...shown], { options, io });
-  else await io.out(table(workloads, options.trunc ? terminalWidth(io) : undefined));
+  else {
+    await io.out(table(workloads, options.trunc ? terminalWidth(io) : undefined));
+    // Standard output has only the table, for scripts.
+    await io.err(formatLines([...shown].filter((each) => hasReason(each, "awaits-copies")).map(waitText)));
+  }
   return exitCode.ok;
+}
+
+function waitText({ id, sourceRequest: request, reason }: WorkloadState): string {
+  return `${listedName(request ?? {}) || id}: ${reason}`;
 }
 
 function isShown(workload: WorkloadState, { all, status = [], filter = [] }: ListOptions): boolean {
