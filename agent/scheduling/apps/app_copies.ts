@@ -141,12 +141,13 @@ export class AppCopies {
   }
 
   /** Returns the sentences of a deployment's plan that say which nodes will store newly mirrored volumes. */
-  locate({ services }: AppRevision): string[] {
+  locate({ services }: AppRevision, before: AppRevision | undefined): string[] {
     const active = services.filter(({ replicaIds }) => replicaIds.length > 0);
     return storageNotes(active.map(({ service }) => service!.template!), {
       registerOf: (name) => this.#registers([name]).at(0),
       live: this.#options.view.liveNodes(),
       byDefault: this.#byDefault,
+      before: before?.services.map(({ service }) => service!.template!) ?? [],
     });
   }
 

@@ -21,7 +21,7 @@ import { claimsToStore } from "../inventory/claims.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import { workerDetails } from "./single_workers.ts";
 import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } from "./types.ts";
-import { type Current, servicesOf } from "./current.ts";
+import { baseOf, type Current, servicesOf } from "./current.ts";
 import { type Draft, Drafter } from "./draft.ts";
 import { requireExternalVolumes } from "./external_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
@@ -147,7 +147,8 @@ export class ChangeApplier {
     revision.sharedData = sharedData;
     revision.plannedNodes = plannedNodes;
     revision.forcedOrders = forcedOrders;
-    plan.notes.push(...paceNotes(revision, changes), ...new AppCopies(name, this.#options).locate(revision));
+    plan.notes.push(...paceNotes(revision, changes));
+    plan.notes.push(...new AppCopies(name, this.#options).locate(revision, baseOf(current)));
     plan.details.push(...workerDetails(revision, changes));
     plan.volumeNodes = volumeNodes;
     plan.warnings.push(...warnings);

@@ -25,14 +25,17 @@ export interface StorageFacts {
   registerOf: (name: string) => Register | undefined;
   live: readonly Pick<NodeAttributes, "name" | "tags">[];
   byDefault: CopiesChoice;
+  /** The templates of the revision before this deployment. */
+  before: readonly VmSpawnRequest[];
 }
 
 /**
- * Says which nodes will store the volumes whose number of copies a deployment sets or changes, and how many
+ * Says which nodes will store the mirrored volumes that a deployment adds or gives other copies, and how many
  * nodes must have a write. `templates` are those of the services that have replicas.
  */
 export function storageNotes(templates: readonly VmSpawnRequest[], facts: StorageFacts): string[] {
   const { registerOf, byDefault } = facts;
+  const known = new Set(facts.before.flatMap(requestsOf));
   const outcomes = groupsOf(templates, requestedVolumes).flatMap(({ members, volumes }) => {
     const group = volumes.map((name) => {
       const register = registerOf(name);
@@ -46,8 +49,9 @@ export function storageNotes(templates: readonly VmSpawnRequest[], facts: Storag
       byDefault,
     });
     return group.flatMap(({ name, settings }) => {
-      const next = changes.get(name);
-      if (next === undefined || next.wanted === 1 || next.wanted === settings?.wanted) return [];
+      // The volume may have its new settings already, because seeding and conversions precede the plan.
+      const next = changes.get(name) ?? settings;
+      if (next === undefined || next.wanted === 1 || known.has(requestOf(name, members[0]))) return [];
       const minCopies = minimums.get(name)?.minCopies ?? explicitMinimumOf(settings);
       const needed = minCopies || (lacksSpare(next) ? 1 : DEFAULT_MIN_COPIES);
       const nodes = nodesText(next.wanted, {
@@ -82,6 +86,14 @@ function nodesText(
   if (missing <= 0) return listOf(certain.sort());
   if (others.length <= missing) return listOf([...certain, ...others].sort());
   return [...certain.sort(), `${missing} of the nodes ${listOf(others)}`].join(" and on ");
+}
+
+function requestsOf(template: VmSpawnRequest): string[] {
+  return requestedVolumes(template).map((name) => requestOf(name, template));
+}
+
+function requestOf(volume: string, { volumeCopies, volumeMinCopies }: VmSpawnRequest): string {
+  return `${volume} ${volumeCopies} ${volumeMinCopies}`;
 }
 
 function listOf(names: readonly string[]): string {
