@@ -20,7 +20,7 @@ import type { AppStates } from "./app_states.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
-import { withConfirmedStops } from "./confirmed_stops.ts";
+import { withConfirmedStops } from "./changes/confirmed_stops.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import { changeSources, type SourceChangesOptions } from "./home_node/source_changes.ts";

@@ -4,14 +4,14 @@
  * replica only when the node receives it.
  */
 
-import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { sleep } from "../../../runtime/lib/async.ts";
-import { someOf } from "../../../runtime/lib/wording/repeats.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
-import type { Cluster } from "../../cluster/state/mod.ts";
-import type { RolloutMessage } from "./rollout_stream.ts";
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sleep } from "../../../../runtime/lib/async.ts";
+import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
+import type { Cluster } from "../../../cluster/state/mod.ts";
+import type { RolloutMessage } from "../rollout_stream.ts";
 
 /** How long a live node may take to begin stopping a replica that has a tombstone, in milliseconds. */
 const TOMBSTONE_MS = 5_000;
