@@ -14,6 +14,7 @@ import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import { isMovableWriter } from "../spec/shares.ts";
+import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { checkSharing, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
@@ -446,8 +447,9 @@ export class Supervisor {
     const beliefs = [...workloads.values()].map((workload) => {
       return workload.belief(workload.phase === "starting" || queue.isBusy(workload.id));
     });
-    const actions = reconcile(await engine.list(), beliefs);
+    const listed = await engine.list();
     const isFirst = this.#isFirstPass;
+    const actions = reconcile(isFirst ? await listAnonymousVolumes(this.#context, listed) : listed, beliefs);
     this.#isFirstPass = false;
     await Promise.all(actions.map(async (action) => {
       const id = "id" in action ? action.id : action.container.id;

@@ -63,7 +63,6 @@ const OTHER_NAMES = new Map(Object.entries({
   "nodes": "node list",
   "rmi": "image rm",
   "status": "check",
-  "volume create": "volume import (an empty volume is created when it is first mounted)",
   "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
   ...Object.fromEntries(
     ["force-leave", "keygen", "keys", "query", "reachability", "rtt"].map((name) => [name, `gossip ${name}`]),

@@ -375,6 +375,7 @@ export function openApps(options: AppsOptions): Apps {
       nodeName,
       dataGuard,
       volumeRecords,
+      volumes,
       locks: appLocks,
       nodeId,
       calls: workloadCalls,

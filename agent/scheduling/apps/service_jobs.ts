@@ -34,6 +34,7 @@ import {
   notReceived,
   refusal,
 } from "./check_application.ts";
+import { type ExternalVolumesOptions, requireExternalVolumes } from "./changes/external_volumes.ts";
 import { withCopies } from "./core/copies.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
@@ -47,7 +48,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home_node/staying_services.ts";
 import { checkGrants } from "./app_grants.ts";
 
-export interface ServiceJobsOptions extends AppDirectoriesOptions {
+export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
   nodeId: string;
   nodeName: string;
   store: AppStore;
@@ -165,6 +166,7 @@ export class ServiceJobs {
       checkAuthor(application, { store, client: options.client, action, definesServices: true });
       projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
       const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));
+      await requireExternalVolumes(services, { ...this.#options, action });
       const guarded = await dataGuard.check(
         { application, services, sources, folders, action, scope },
         signal,

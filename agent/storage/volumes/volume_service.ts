@@ -18,7 +18,7 @@ import type { FolderVolume } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
-import { isAnonymous, isOfSlot } from "../../../runtime/volumes/generated_names.ts";
+import { isAnonymous, isOfSlot, workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -113,7 +113,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           node: nodeName,
           nodeId,
           restoredAtMs: BigInt(volumeRecords.get(volume.id)?.restoredAtMs ?? 0),
-          anonymous: isAnonymous(volume.name) || isOfSlot(volume.name),
+          anonymous: workloadOfVolume(volume.name) !== undefined || isOfSlot(volume.name),
           createdAtMs: BigInt(createdAtMs),
           usedBy,
           path,

@@ -92,6 +92,19 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeExport } = await import("./volume.ts");
       finish(await volumeExport(name, options, io));
     });
+  clientCommand(volume, "create").description(
+    "create an empty volume, such as an external one of a Compose file",
+  )
+    .argument("<name>", "name of the new volume")
+    .option(
+      "--node <node>",
+      "node on which to create the volume (default: the node that you are connected to)",
+    )
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { volumeCreate } = await import("./create.ts");
+      finish(await volumeCreate(name, options, io));
+    });
   clientCommand(volume, "import").description(
     "create a volume from a tar archive on standard input",
   )

@@ -233,11 +233,11 @@ export async function volumeImport(
 /** Creates a volume with the files of a tar archive. Returns the name of the node that stores the volume. Throws CommandError. */
 export async function importVolume(
   { name, node, archive }: { name: string; node?: string; archive: AsyncIterable<Uint8Array> },
-  { api, interrupt }: { api: Api; interrupt: Interrupt },
+  { api, interrupt, verb = "import" }: { api: Api; interrupt: Interrupt; verb?: string },
 ): Promise<string> {
   const requests = messages({ name, node: node ?? "" }, archive as AsyncIterable<Uint8Array<ArrayBuffer>>);
   const answer = await api.client(VolumeService).import(requests, interrupt.callOptions)
-    .catch(api.failure(`Cannot import volume "${name}"`, interrupt));
+    .catch(api.failure(`Cannot ${verb} volume "${name}"`, interrupt));
   return answer.node;
 }
 
