@@ -76,7 +76,7 @@ export function setCopies(
       requested,
       ...sizes,
       minCopies,
-      ...turnsMirrorsOn && { awaitsFirstMirror: true },
+      ...turnsMirrorsOn && { awaitsFirstMirror: true, requestedMin: 0 },
     })(current);
   };
 }
