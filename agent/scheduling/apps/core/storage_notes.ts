@@ -5,9 +5,15 @@
  */
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NodeAttributes } from "../../../cluster/state/constraints.ts";
+import { featureLevelOf, SPARE_LEVEL } from "../../../cluster/state/core/upgrades.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
-import { type CopiesChoice, givenSize, groupChanges } from "../../../storage/mirrors/core/mirror_settings.ts";
+import {
+  type CopiesChoice,
+  givenSize,
+  groupChanges,
+  type MirrorSettings,
+} from "../../../storage/mirrors/core/mirror_settings.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import {
@@ -53,15 +59,12 @@ export function storageNotes(templates: readonly VmSpawnRequest[], facts: Storag
       const next = changes.get(name) ?? settings;
       if (next === undefined || next.wanted === 1 || known.has(requestOf(name, members[0]))) return [];
       const minCopies = minimums.get(name)?.minCopies ?? explicitMinimumOf(settings);
-      const needed = minCopies || (lacksSpare(next) ? 1 : DEFAULT_MIN_COPIES);
       const nodes = nodesText(next.wanted, {
         ...facts,
         registers: volumes.flatMap((each) => registerOf(each) ?? []),
       });
       const copies = hasSpare(next) ? "2 copies and a spare" : `${next.wanted} copies`;
-      const promise = needed > 1
-        ? `each write is confirmed on at least ${needed} nodes`
-        : "without its mirrors, one node confirms writes alone";
+      const promise = minCopies === 0 ? defaultPromise(next, facts) : promiseOf(minCopies);
       return { name, text: `will be stored on ${nodes} (${copies}); ${promise}` };
     });
   });
@@ -70,6 +73,21 @@ export function storageNotes(templates: readonly VmSpawnRequest[], facts: Storag
     ([text, all]) =>
       `${all.length === 1 ? "volume" : "the volumes"} ${listOf(all.map(({ name }) => name))} ${text}`,
   );
+}
+
+function promiseOf(minCopies: number): string {
+  return minCopies > 1
+    ? `each write is confirmed on at least ${minCopies} nodes`
+    : "without its mirrors, one node confirms writes alone";
+}
+
+function defaultPromise(settings: MirrorSettings, { live }: StorageFacts): string {
+  const promise = promiseOf(DEFAULT_MIN_COPIES);
+  if (lacksSpare(settings)) return `${promise} only once a third node stores a spare`;
+  const outdated = live.filter(({ tags }) => featureLevelOf(tags) < SPARE_LEVEL).map(({ name }) => name);
+  return outdated.length === 0
+    ? promise
+    : `${promise}, but that is certain only once you upgrade ${listOf(outdated.sort())}`;
 }
 
 /** Names the nodes of a group's `count` copies. Where the cluster will choose among nodes, names all of those. */

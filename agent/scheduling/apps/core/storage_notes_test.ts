@@ -30,4 +30,6 @@ Deno.test("the plan names the nodes of a newly mirrored volume, or the candidate
   const registerOf = () => fake<Register>({ holderName: "n2", mirroring: undefined });
   assert.match(notes({ live, registerOf }), /on n2 and on 2 of the nodes n1, n3, n4 \(/);
   assert.equal(notes({ before: [DB] }), "");
+  const old = node("n3", { [TAG.featureLevel]: "1" });
+  assert.match(notes({ live: [node("n1"), node("n2"), old] }), /certain only once you upgrade n3$/);
 });

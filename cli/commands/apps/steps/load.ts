@@ -3,6 +3,7 @@
  * application.
  */
 
+import { SPARE_LEVEL } from "../../../../agent/cluster/state/core/upgrades.ts";
 import { withDependencies } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
@@ -66,6 +67,11 @@ export async function deploymentOf(
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownDirectories(project, { api, action });
+  if (options.minCopies !== undefined && known.featureLevel < SPARE_LEVEL) {
+    throw new CommandError(
+      `${action}: the release of node "${known.node}" would ignore --min-copies; upgrade it, or set min_copies in the Compose file`,
+    );
+  }
   await mountExternalShares({ project, known, action, api, io, dockerShares });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
