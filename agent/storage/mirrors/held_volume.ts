@@ -17,7 +17,7 @@ import { amend, isPrimary, raiseDefaultMinimum } from "./core/steps.ts";
 import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
-import { StallWatch } from "./stall_watch.ts";
+import { StallWatch } from "./workload_states/stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 

@@ -7,7 +7,7 @@ import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { takesPart } from "./departure.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
-import { MountWaits } from "./mount_waits.ts";
+import { MountWaits } from "./workload_states/mount_waits.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Supervises the volumes that have mirror settings and whose primary copy is on this node. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { MACHINE_PROBE_MS, PROXY_PROBE_MS } from "../../../agent/cluster/state/core/limits.ts";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
-import { STALLED_MS } from "../../../agent/storage/mirrors/stall_watch.ts";
+import { STALLED_MS } from "../../../agent/storage/mirrors/workload_states/stall_watch.ts";
 import { mirrorsInSync } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { BLOCK_BYTES } from "../../../runtime/mirror/contract.ts";
 import { OF_AILING_MACHINES } from "./ailments.ts";

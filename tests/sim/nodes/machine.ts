@@ -26,6 +26,7 @@ import type { NodeBackups } from "../../../agent/storage/backups/mod.ts";
 export const DATA_DIR = "/var/lib/hypercore";
 const GOSSIP_PORT = 7_946;
 const STATE_DIR = "/run/hypercore";
+const RANDOM_DIR = "/proc/sys/kernel/random";
 const API_PORT = 8_000;
 /** Delay after which systemd starts an agent that has ended by itself, milliseconds. */
 const RESTART_MS = 2_000;
@@ -222,7 +223,9 @@ export class Machine extends Host {
   #boot(): void {
     const kernel = this.boot();
     this.disk.remove(STATE_DIR, { recursive: true, force: true });
-    for (const dir of [DATA_DIR, STATE_DIR]) this.disk.mkdir(dir, { recursive: true });
+    for (const dir of [DATA_DIR, STATE_DIR, RANDOM_DIR]) this.disk.mkdir(dir, { recursive: true });
+    // All machines share one process, which reads this only once. The empty state directory shows the boot.
+    this.disk.put(`${RANDOM_DIR}/boot_id`, "simulated");
     this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
     this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.kill(id));
     kernel.run(() => this.#watchdog.start());

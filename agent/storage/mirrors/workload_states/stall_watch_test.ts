@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import type { Stall } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { fake } from "../../../tests/support/fake.ts";
-import type { MirrorContext } from "./context.ts";
+import type { Stall } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import type { MirrorContext } from "../context.ts";
 import { STALLED_MS, StallWatch } from "./stall_watch.ts";
-import type { VolumeMount } from "./volume_mount.ts";
+import type { VolumeMount } from "../volume_mount.ts";
 
 /** Returns the stall that a new agent gives to a workload at its first look, before it has opened the mount. */
 async function firstStall(unansweredMs: number): Promise<Stall | undefined> {

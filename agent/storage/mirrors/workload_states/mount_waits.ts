@@ -1,8 +1,8 @@
-import { operationText } from "../../../runtime/lib/wording/progress_text.ts";
-import { STATE_REASONS } from "../../spec/state_reasons.ts";
-import type { Workload } from "../../workloads/workload.ts";
-import type { MirrorContext } from "./context.ts";
-import type { VolumeMount } from "./volume_mount.ts";
+import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
+import { STATE_REASONS } from "../../../spec/state_reasons.ts";
+import type { Workload } from "../../../workloads/workload.ts";
+import type { MirrorContext } from "../context.ts";
+import type { VolumeMount } from "../volume_mount.ts";
 
 /** Interval between two updates of the progress, in milliseconds. Each update is sent to all nodes. */
 const UPDATE_MS = 3_000;

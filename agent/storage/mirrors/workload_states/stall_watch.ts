@@ -1,9 +1,9 @@
 import { create } from "@bufbuild/protobuf";
-import { StallSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Workload } from "../../workloads/workload.ts";
-import { hasImage } from "../volumes/core/mirroring.ts";
-import type { MirrorContext } from "./context.ts";
-import type { VolumeMount } from "./volume_mount.ts";
+import { StallSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Workload } from "../../../workloads/workload.ts";
+import { hasImage } from "../../volumes/core/mirroring.ts";
+import type { MirrorContext } from "../context.ts";
+import type { VolumeMount } from "../volume_mount.ts";
 
 /**
  * A volume counts as stalled if its last acknowledged heartbeat write is older than this many milliseconds. A
