@@ -22,6 +22,11 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
     return err + out;
   };
   const deploy = async (name: string, volumes: string[], externalVolumes: string[] = []) => {
+    for (const volume of externalVolumes) {
+      if (n1.running.volumeRecords.holders(volume).length === 0) {
+        await run(`volume create ${volume} --node n2`);
+      }
+    }
     const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
     const health = { test: ["CMD", "true"] };
     const template = { imageRef: "web:1", memory: 64, health, constraints: ["node.name=n2"], mounts };
@@ -39,7 +44,6 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
   await deploy("wiki", ["wiki_pages", "shop_shared"]);
   await run("down wiki");
   await run("volume remove shop_external");
-  await run("volume import shop_external --node n2", { stdin: "\0".repeat(1_024) });
   await deploy("shop", ["shop_old", "shop_shared"]);
   await deploy("shop", ["shop_db", "pgdata", "shop_external"], ["shop_external"]);
   await run("backup shop");
