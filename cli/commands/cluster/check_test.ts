@@ -47,7 +47,7 @@ class Site extends Scene {
   place({ register }: VolumeInfo, nodeIds: string[]): void {
     const copies = nodeIds.map((id) => ({ id, nodeId: id, nodeName: id, isInSync: this.#isLive(id) }));
     const [primary] = nodeIds;
-    const mirroring = { ...PLAIN, wanted: 2, copies };
+    const mirroring = { ...PLAIN, wanted: 2, minCopies: 1, copies };
     Object.assign(register, {
       holder: primary,
       holderName: primary,

@@ -45,6 +45,7 @@ Deno.test("check --safe-to-reboot names what it has waited for in vain", async (
     [{ state: { liveMemberCount: 2, memberCount: 2 } }, "a cluster of fewer than 3 nodes loses its majority"],
     [{ volume: { copies: [IN_SYNC[0], { node: "n2", state: "catching up" }] } }, unsynced],
     [{ volume: { copies: [] } }, unsynced],
+    [{ volume: { wantedCopies: 3, minCopies: 2 } }, "a copy of /srv/wiki is missing"],
     [
       { state: { failbacks: [{ application: "wiki", node: "n1", dueAtMs: 1 }] } },
       '"wiki" has not yet failed back to n1',

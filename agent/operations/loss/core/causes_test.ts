@@ -32,7 +32,7 @@ function mirrored(scene: Scene, name: string, { mirror = "n2", isInSync = true }
     { id: "c", nodeId: "n1", nodeName: "n1", isInSync: true },
     { id: "d", nodeId: mirror, nodeName: mirror, isInSync },
   ];
-  return scene.volume(name, {}, { mirroring: { ...PLAIN, wanted: 2, copies } });
+  return scene.volume(name, {}, { mirroring: { ...PLAIN, wanted: 2, minCopies: 1, copies } });
 }
 
 Deno.test("a dead node is the cause of what it explains, and of nothing else", () => {

@@ -201,7 +201,12 @@ Deno.test("a database waits after a death that leaves too few nodes for its min_
   mirrored(scene).volumes[0].register.mirroring!.minCopies = 2;
   const outcomes = () => ["n1", ...OTHERS].map((id) => new Forecast(scene).ofNode(id)[0]?.outcome);
   assert.deepEqual(outcomes(), ["returns", "returns", undefined]);
-  scene.set(["n3"], { tags: { ...scene.nodes.get("n3")!.tags, copies: "no" } });
+  scene.set(["n3"], { probe: { diskFreeBytes: 1n << 30n } });
+  assert.deepEqual(outcomes(), ["waits", "waits", undefined]);
+  scene.set(["n3"], {
+    probe: { diskFreeBytes: 50n << 30n },
+    tags: { ...scene.nodes.get("n3")!.tags, copies: "no" },
+  });
   assert.deepEqual(outcomes(), ["waits", "waits", undefined]);
   assert.match(linesOf(scene)[0], /^waits: .* min_copies of volume pg/);
 });
