@@ -12,6 +12,7 @@ const SUBSTITUTES: Record<string, string> = {
   "node:fs": "node_fs.ts",
   "node:fs/promises": "node_fs_promises.ts",
   "../../runtime/files/foreign_trees.ts": "foreign_trees.ts",
+  "./foreign_trees.ts": "foreign_trees.ts",
 };
 
 /** URLs of the modules that have been imported. */
