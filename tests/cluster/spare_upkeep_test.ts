@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { CopyFiles } from "../../agent/storage/mirrors/copy_files.ts";
 import { amend } from "../../agent/storage/mirrors/core/steps.ts";
-import { minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
+import { copiesOf, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
@@ -51,7 +52,7 @@ Deno.test("a volume of 0.5.0 gets a spare, which never blocks the removal of a n
   assert.deepEqual(instances(), before, "the database was never restarted");
 });
 
-Deno.test("the default minimum blocks neither a restore nor node lost", async (t) => {
+Deno.test("the defaults give way to a restore, a full disk and node lost", async (t) => {
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
   shop.minCopies = 0;
@@ -59,6 +60,7 @@ Deno.test("the default minimum blocks neither a restore nor node lost", async (t
   await shop.commit(holder, "saved");
   await cli(holder, "backup shop");
   await shop.commit(holder, "replaced");
+  let added: TestNode;
 
   await step("a restore for which no other node has room lowers it until they have", async () => {
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = "no room";
@@ -68,13 +70,30 @@ Deno.test("the default minimum blocks neither a restore nor node lost", async (t
     await until("the minimum is 2", () => minCopiesOf(valueOn(holder)) === 2);
   });
 
+  await step("a copy leaves a disk that fills up", async () => {
+    const { id } = copiesOf(valueOn(holder)).find(({ nodeName }) => nodeName === voter.name)!;
+    const { prototype, prototype: { room } } = CopyFiles;
+    using stubs = new DisposableStack();
+    stubs.defer(() => void (prototype.room = room));
+    prototype.room = async function (copyId) {
+      const isFull = this.list().some((each) => each.id === id);
+      return { ...await room.call(this, copyId), ...isFull && { roomBytes: 0 } };
+    };
+    added = await shop.join("n4");
+    await until(
+      "it has moved",
+      () => shop.inSync(holder).sort().join() === [holder.name, mirror.name, added.name].sort().join(),
+    );
+    shop.blocksOf(voter).lacking = "no room";
+  });
+
   await step("a node that is away does not lower it, but one that is lost does", async () => {
-    shop.fail(voter);
+    shop.fail(added);
     await shop.commit(holder, "on two copies");
     await until("the copy is dropped", () => shop.inSync(holder).length === 2);
     assert.equal(minCopiesOf(valueOn(holder)), 2);
     const output = await until("it is declared lost", async () => {
-      const text = await cli(holder, `node lost ${voter.name} --yes`);
+      const text = await cli(holder, `node lost ${added.name} --yes`);
       return text.includes("revoked") ? text : undefined;
     });
     assert.match(output, /revoked .*LOWERED from 2 to 1.*rises again/);
