@@ -27,7 +27,7 @@ import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
-import { dropUnsupportedLabels, knownDirectories } from "./mounts/known_directories.ts";
+import { dropUnsupportedFields, knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
@@ -73,7 +73,7 @@ export async function startServiceJob(
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
-  dropUnsupportedLabels(read, known);
+  dropUnsupportedFields(read, known);
   const command = { project: read, known, services: [name], options, action, api, io };
   await mountExternalShares({
     ...command,

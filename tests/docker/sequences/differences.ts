@@ -33,9 +33,6 @@ export const ALLOWED_DIFFERENCES: readonly AllowedDifference[] = [{
     "For a service without data that receives traffic or has several replicas, `up` starts the new replicas before it stops the old ones. `restart` restarts one replica at a time.",
 }, {
   text:
-    "`scale` and `up --scale` ask before they add a second writer to a service's data, and a database's directory gets only one replica",
-}, {
-  text:
     "`up` does not recreate a service if only its dependencies have changed. It does recreate a service whose small read-only files have changed.",
   explains: (key, { docker, hypercore, output }) =>
     key === "web starts" && docker[key]?.includes("new") &&

@@ -17,7 +17,7 @@ import { chooseKind } from "../mounts/choice.ts";
 import { type DockerShares, mountExternalShares } from "../project/external_shares.ts";
 import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
-import { dropUnsupportedLabels, knownDirectories, readSettled } from "../mounts/known_directories.ts";
+import { dropUnsupportedFields, knownDirectories, readSettled } from "../mounts/known_directories.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
 import { checkTranslatedRoutes } from "../plan/translated_routes.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
@@ -76,7 +76,7 @@ export async function deploymentOf(
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
   await checkTranslatedRoutes(command);
-  dropUnsupportedLabels(project, known);
+  dropUnsupportedFields(project, known);
   const kind = chooseKind(command);
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind });
