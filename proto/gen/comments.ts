@@ -1771,7 +1771,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.VolumeService.Export": "Returns the files of a volume as a tar archive. A volume in use is read from a snapshot. The call fails\nif a volume in use is stored as an ordinary directory, because only disk images have snapshots.",
   "hypercore.v1.VolumeService.Import": "Creates a volume with the files of a tar archive. The volume is created only if the archive arrives\ncompletely.",
   "hypercore.v1.VolumeService.CheckRoom": "Fails with the reason if the disks lack the free space for volumes that a client is about to import. Changes nothing.",
-  "hypercore.v1.VolumeService.Acknowledge": "Clears the notice that a volume was restored from a backup.",
+  "hypercore.v1.VolumeService.Acknowledge": "Clears the notice that a volume was restored from a backup. If the volume was lost with its node, allows its\nworkloads to start with an empty one.",
   "hypercore.v1.Volume.node": "Name of the node that has the volume's data.",
   "hypercore.v1.Volume.anonymous": "True if the volume was created for a path that an image declares as a volume.",
   "hypercore.v1.Volume.workload": "Name or id of the last workload that mounted the volume, and the mount's path in that workload.",

@@ -397,12 +397,14 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async remove(name: string): Promise<void> {
     const { copies } = this;
     if (isAnonymous(name)) return await this.#delete(name);
-    await this.#freeName(name, async (volume) => {
+    const wasUsed = await this.#freeName(name, async (volume) => {
       if (volume.isMirrored) await copies.mirrors?.close(name);
       if (copies.stateOf(volume) === "current") await this.#delete(name);
+      return volume.workload !== "";
     });
-    // Whoever deletes a volume expects an empty one next, even if an earlier volume of this name was lost.
-    await acknowledgeLoss(name, copies.cluster.registers);
+    // Whoever deletes a workload's data expects an empty volume next, even if an earlier volume of this name was
+    // lost. A volume that was never used may instead be the remains of a failed attempt to bring the data back.
+    if (wasUsed) await acknowledgeLoss(name, copies.cluster.registers);
   }
 
   /**

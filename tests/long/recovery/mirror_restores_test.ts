@@ -9,7 +9,7 @@ import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
 import { MemoryPrimary } from "../../../runtime/mirror/testing/memory_primary.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { copiesOf, isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
+import { copiesOf, isSingleImage, minCopiesOf } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
 
 /** Runs a command line that must succeed, and returns its output as JSON. */
@@ -48,8 +48,8 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     node.engine.onExec = withoutShell();
     return node;
   };
-  const recover = async (node: TestNode) => {
-    const { warnings } = await cli(node, `recover ${target} --read-only --yes`, recoveryKey);
+  const recover = async (node: TestNode, { dir = target, key = recoveryKey } = {}) => {
+    const { warnings } = await cli(node, `recover ${dir} --read-only --yes`, key);
     assert.deepEqual([shop.runsOn(node), shop.rows(node)], [true, ["1 saved"]]);
     return warnings.join();
   };
@@ -74,6 +74,25 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     const bare = await start("bare", { lacking: "QEMU is missing" });
     assert.match(await recover(bare), /has only 1 of 2 copies.* QEMU is missing$/);
     assert.equal(bare.running.volumeRecords.registers(VOLUME)[0].mirroring?.wanted, 2);
+  });
+
+  await t.step("a default minimum is lowered on one machine, and rises with the third", async () => {
+    await using other = new MirroredShop();
+    other.minCopies = 0;
+    MemoryPrimary.prototype.copyFiles = copyFiles;
+    const { holder } = await other.start();
+    MemoryPrimary.prototype.copyFiles = forbidden;
+    await other.commit(holder, "1 saved");
+    const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+    const { recoveryKey: key } = await cli(holder, `offsite set ${dir}`);
+    await cli(holder, "offsite backup");
+    const alone = await start("alone"), { host, port } = alone.running.cluster.membership.self.address;
+    assert.match(await recover(alone, { dir, key }), /LOWERED from 2 to 1.* rises again/);
+    for (const name of ["second", "third"]) await start(name, { joins: [`${host}:${port}`] });
+    await until(
+      "the minimum is 2",
+      () => minCopiesOf(alone.running.volumeRecords.registers(VOLUME)[0]) === 2,
+    );
   });
 
   await t.step("a backup becomes a new volume that needs no conversion for its mirrors", async () => {

@@ -110,8 +110,8 @@ export interface Register {
   /** The volume's mirror settings and copies. Absent if it was never configured to have copies. */
   mirroring?: Mirroring;
   /**
-   * When `node lost` removed the volume for lack of a copy or backup, in milliseconds since 1970. This only
-   * affects reports, so version 0.4.0 may drop it.
+   * When `node lost` removed the volume for lack of a copy or backup, in milliseconds since 1970. Absent once an
+   * operator has acknowledged the loss; see discarded_volumes.ts. Releases up to 0.5.0 do not wait for that.
    */
   discardedAtMs?: number;
   /**

@@ -888,7 +888,8 @@ export const VolumeService: GenService<{
     output: typeof CheckRoomResponseSchema;
   },
   /**
-   * Clears the notice that a volume was restored from a backup.
+   * Clears the notice that a volume was restored from a backup. If the volume was lost with its node, allows its
+   * workloads to start with an empty one.
    *
    * @generated from rpc hypercore.v1.VolumeService.Acknowledge
    */
