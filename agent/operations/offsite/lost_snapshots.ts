@@ -30,14 +30,18 @@ export function lostSnapshotsText(
   const isIntact = intactIn(snapshots);
   const damaged = retainedIn(snapshots, policy).filter((backup) => !isIntact(backup));
   if (damaged.length + vanished === 0) return undefined;
-  const lost = "the target has lost files in snapshots/";
-  if (damaged.length === 0) {
-    return `${lost}, and earlier backups with them; put the lost files back, or set another target`;
-  }
+  const losses = [
+    ...vanished > 0 ? ["earlier backups have disappeared"] : [],
+    ...damaged.length > 0 ? [`${lackText(damaged)} a volume or an image`] : [],
+  ];
+  const expiry = damaged.length > 0 ? " let those backups expire," : "";
+  return `the target has lost files in snapshots/, so ${losses.join(", and ")}; ` +
+    `put the lost files back,${expiry} or set another target`;
+}
+
+function lackText(damaged: readonly { atMs: number }[]): string {
   const newest = new Date(Math.max(...damaged.map(({ atMs }) => atMs))).toISOString();
-  const subject = damaged.length === 1
+  return damaged.length === 1
     ? `the backup of ${newest} lacks`
     : `${damaged.length} backups up to ${newest} lack`;
-  return `${lost}, so ${subject} a volume or an image; ` +
-    "put the lost files back, let those backups expire, or set another target";
 }

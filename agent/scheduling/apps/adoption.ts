@@ -9,7 +9,6 @@ import {
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { revisionKey } from "../../cluster/state/core/revision_key.ts";
@@ -17,7 +16,6 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
-import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { contentKeyAfter } from "./changes/content_names.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
@@ -30,7 +28,6 @@ export interface AdoptionOptions {
   view: Pick<ClusterView, "find">;
   requests: Pick<RequestFinder, "find">;
   locks: Pick<AppLocks, "take">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
   nodeId: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
@@ -70,7 +67,7 @@ export class Adoption {
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (request === undefined) throw refuse("its node does not respond");
     checkHostRole(request, client);
-    const reason = this.#refusal(id, request);
+    const reason = this.#refusal(request);
     if (reason !== undefined) throw refuse(reason);
     const { name } = request;
     const lock = await locks.take(name, { action: `update "${name}"`, ...options });
@@ -85,13 +82,10 @@ export class Adoption {
     return { application: name, service: name };
   }
 
-  #refusal(id: string, request: VmSpawnRequest): string | undefined {
+  #refusal(request: VmSpawnRequest): string | undefined {
     if (request.name === "") return "its URL contains its id, which an update changes; spawn it with a name";
     if (request.job !== undefined) return "it is a command that runs once";
     if (request.ttlSeconds > 0) return "it has a time to live; spawn another one";
-    if (this.#options.volumeRecords.holders().some(({ name }) => isAnonymous(name) && name.startsWith(id))) {
-      return "it has a volume without a name, which the new version would not get; spawn it with --volume";
-    }
   }
 
   /** Stores an application with the running workload as its only replica. */

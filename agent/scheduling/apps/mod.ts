@@ -317,7 +317,6 @@ export function openApps(options: AppsOptions): Apps {
       view,
       requests,
       locks: appLocks,
-      volumeRecords,
       nodeId,
       newId,
       nowMs,

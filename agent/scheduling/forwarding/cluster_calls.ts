@@ -15,6 +15,7 @@ import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
+import { featureLevelOf, KEEPS_NAMED_VOLUMES_LEVEL } from "../../cluster/state/core/upgrades.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
@@ -41,7 +42,7 @@ const REMOVAL_MS = 45_000;
 
 export interface ClusterCallsOptions {
   localCalls: LocalCalls;
-  view: Pick<ClusterView, "find" | "list">;
+  view: Pick<ClusterView, "find" | "list" | "node">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "client">;
   states: Pick<StateFetcher, "catchUp">;
@@ -125,6 +126,10 @@ export class ClusterCalls {
       driver.tombstone({ id, generation });
       return node;
     }
+    const hasNamedVolumes = requestedVolumes(sourceRequest ?? { mounts: [] }).some((name) =>
+      workloadOfVolume(name) !== id
+    );
+    if (removeVolumes && hasNamedVolumes) this.#requireKeepsNamedVolumes(id, nodeId);
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
@@ -151,6 +156,16 @@ export class ClusterCalls {
         { cause: error },
       );
     }
+  }
+
+  /** Throws `precondition` if a node would delete the named volumes of a workload together with its anonymous ones. */
+  #requireKeepsNamedVolumes(id: string, nodeId: string): void {
+    const { name, header } = this.#options.view.node(nodeId);
+    if (featureLevelOf(header?.tags ?? {}) >= KEEPS_NAMED_VOLUMES_LEVEL) return;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot remove the volumes of workload "${id}": node "${name}" runs an earlier release, which would delete its named volumes too; stop it without them`,
+    );
   }
 
   list(): NodesStateResponse {

@@ -71,7 +71,7 @@ Deno.test("a damaged offsite target is repaired, or its status fails", async (t)
     for (
       const [index, reason] of [[0, /the backup of \S+ lacks a volume/], [
         1,
-        /and earlier backups with them/,
+        /earlier backups have disappeared/,
       ]] as const
     ) {
       const before = snapshots();

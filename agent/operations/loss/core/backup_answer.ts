@@ -1,5 +1,7 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
+import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { Answer } from "./answer_input.ts";
 import { lateBackups, ownerOf } from "./findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
@@ -85,9 +87,11 @@ function coverages(snapshot: Snapshot): Coverage[] {
     Map.groupBy(uses, ({ volume }) => volume),
     ([volume, users]) => coverageOf(volume, { users: users.map(({ workload }) => workload), snapshot }),
   );
+  // An anonymous volume without a register is not among a workload's `volumes`, and counts like a bind mount.
   const ofPaths = snapshot.workloads
     .filter(({ request, directoryOwner }) =>
-      directoryOwner === undefined && writtenDirectories(request).length > 0
+      (directoryOwner === undefined && writtenDirectories(request).length > 0) ||
+      requestedVolumes(request).some(isAnonymous)
     )
     .map((each) => ({ owner: ownerOf(each).subject, atMs: 0, isScheduled: false, hasUnlisted: false }));
   return [...ofVolumes, ...ofPaths];

@@ -1,3 +1,4 @@
+import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isServing } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
@@ -542,6 +543,15 @@ function noMirror({ request }: WorkloadInfo): Blocker {
   const reason = "its volumes have no mirror";
   const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
   if (request.replica !== undefined) return { reason, remedy: lost };
+  const anonymous = requestedVolumes(request).find(isAnonymous);
+  if (anonymous !== undefined) {
+    const copy = `"hypercore volume export ${anonymous} | hypercore volume import NAME"`;
+    return {
+      reason,
+      remedy:
+        `only a named volume can be mirrored, so stop the workload, run ${copy}, and spawn it with --volume; ${lost}`,
+    };
+  }
   const [name] = requestedVolumes(request);
   return {
     reason,
