@@ -32,6 +32,9 @@ import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
+import { retry } from "../../runtime/lib/retry.ts";
+import { CLOSING } from "../../runtime/managed_directories/programs.ts";
+import { requireNoWriters } from "../../runtime/managed_directories/write_block.ts";
 import { ManagedMounts } from "../../runtime/managed_directories/mod.ts";
 
 export { allowCommand, deleteOldDirectory, entryFor, isClusterGrant, PlainCopy, subjectOf };
@@ -221,6 +224,23 @@ export class RootAccess {
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
     return new ManagedDirectoryConsent(this.#managedDirectories, this.application).give(directories, options);
+  }
+
+  /**
+   * Throws `precondition` if a program on the host keeps a file open for writing in a directory that is about
+   * to be converted. Services do not count, because they are stopped later.
+   */
+  async requireConvertible(path: string): Promise<void> {
+    await retry(() => requireNoWriters(path, { ignoresServices: true }), CLOSING);
+  }
+
+  /**
+   * Asks the agent to block writes to a directory until it is converted. If no deployment uses its volume when
+   * the result is disposed or this process dies, the agent lifts the block.
+   */
+  requestWriteBlock(path: string): Promise<Disposable> {
+    const store = this.#managedDirectories;
+    return store.requestWriteBlock(store.idOf(path));
   }
 
   /**

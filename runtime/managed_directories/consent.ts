@@ -8,6 +8,7 @@ import { isOnNetwork } from "./systemd.ts";
 import { hasDiskAt } from "./layers.ts";
 import { ManagedMounts } from "./mod.ts";
 import { ManagedDirectoryTransitions } from "./transitions.ts";
+import { WriteBlocks } from "./write_block.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
@@ -67,6 +68,7 @@ export class ManagedDirectoryConsent {
         throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
       if (known?.isTaken) continue;
+      this.#removeWriteBlock(known);
       const oldDirectory = {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
@@ -89,6 +91,13 @@ export class ManagedDirectoryConsent {
 
   async #withdraw(id: string): Promise<void> {
     using _lock = await this.store.lock(id);
-    if (!(await this.#recover(id))?.isTaken) await this.store.remove(id);
+    const managed = await this.#recover(id);
+    if (managed?.isTaken) return;
+    this.#removeWriteBlock(managed);
+    await this.store.remove(id);
+  }
+
+  #removeWriteBlock(managed: ManagedDirectory | undefined): void {
+    if (managed !== undefined) new WriteBlocks(new ManagedMounts(this.store.dataDir)).remove(managed);
   }
 }

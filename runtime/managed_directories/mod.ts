@@ -7,14 +7,13 @@
  * - the live mount with the actual files, while this node has the volume.
  *
  * The class in this file changes these layers. The other files store root's consent, convert between ordinary
- * and managed directories (`transitions.ts`), and copy the files back to an ordinary directory
- * (`plain_copy.ts`). The agent's storage subsystem decides when to convert and mount.
+ * and managed directories (`transitions.ts`), block writes meanwhile (`write_block.ts`), and copy the files
+ * back to an ordinary directory (`plain_copy.ts`). The agent's storage subsystem decides when to convert and mount.
  */
 
 import { existsSync, readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
-import { sleep } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
@@ -29,11 +28,8 @@ import {
 } from "./layers.ts";
 import { ManagedMountCalls } from "./mount_calls.ts";
 import { locationOf, type ManagedDirectory, ManagedDirectoryStore, type VolumeAtPath } from "./store.ts";
-import { programsIn, remainingWriters } from "./programs.ts";
+import { CLOSING, programsIn, remainingWriters } from "./programs.ts";
 import { UNMAPPED_ID } from "../userns/id_ranges.ts";
-
-/** How long to wait for programs on the host to close their files, and how often to check. */
-const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
 /**
  * Manages the mounts of this machine's managed directories. No method follows a symbolic link, either in the
@@ -88,23 +84,7 @@ export class ManagedMounts {
     }
   }
 
-  /**
-   * Makes the disk below a managed directory ({@linkcode openBelow}) read-only, and records this in the
-   * stored state. This keeps shells that entered the directory before the volume was mounted from writing to
-   * the hidden files.
-   *
-   * This is needed only if the directory is a disk's mount point. An ordinary directory is deleted and
-   * recreated to cut off such shells.
-   */
-  async freeze(managed: ManagedDirectory, below: ForeignFile): Promise<ManagedDirectory> {
-    const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
-    if (mount?.path !== locationOf(managed) || mount.options[0] !== "rw") return managed;
-    const frozen = await this.store.put({ ...managed, isFrozen: true });
-    this.calls.makeReadOnly(below);
-    return frozen;
-  }
-
-  /** Makes the disk below a managed directory writable again, which undoes {@linkcode freeze}. */
+  /** Makes the disk below a managed directory writable again, if the conversion has made it read-only. */
   thaw(managed: ManagedDirectory, below: ForeignFile): void {
     if (managed.isFrozen && hasDiskAt(locationOf(managed))) this.calls.makeWritable(below);
   }

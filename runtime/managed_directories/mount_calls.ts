@@ -8,6 +8,8 @@ const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, ENOENT, EBUSY, EEXIST] = [0o2000000,
 const [AT_EMPTY_PATH, OPEN_TREE_CLONE, MOVE_BETWEEN_DESCRIPTORS] = [0x1000n, 1n, 0x44n];
 /** Mount flags, which have the same values in mount(2) and mount_setattr(2). */
 const [READ_ONLY, NOSUID_NODEV] = [1n, 6n];
+/** Flags of mount_setattr(2): the mask of the modes for access times, and `noatime` with `nodiratime`. */
+const [ATIME_MODE, NOATIME_NODIRATIME] = [0x70n, 0x90n];
 const PROPAGATIONS = { unbindable: 1n << 17n, private: 1n << 18n, shared: 1n << 20n };
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x4008_6602n, 0x10];
 const ENOSPC = 28;
@@ -38,15 +40,24 @@ export class ManagedMountCalls {
 
   /** Bind-mounts `source` at `target`. The mount has `nosuid,nodev` before it becomes visible. */
   bind(source: ForeignFile, target: ForeignFile): void {
+    this.#bind(source, target, { set: NOSUID_NODEV });
+  }
+
+  /** Bind-mounts a file or directory onto itself, read-only and with the options that mark a write block. */
+  bindAsWriteBlock(target: ForeignFile): void {
+    this.#bind(target, target, { set: READ_ONLY | NOATIME_NODIRATIME, cleared: ATIME_MODE });
+  }
+
+  #bind(source: ForeignFile, target: ForeignFile, flags: { set: bigint; cleared?: bigint }): void {
     const { syscallOfMounts } = libc;
-    const flags = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
+    const cloning = OPEN_TREE_CLONE | AT_EMPTY_PATH | BigInt(O_CLOEXEC);
     using tree = this.#own(
       "copy a mount",
-      syscallOfMounts(SYS_OPEN_TREE, BigInt(source.fd), NONE, flags, NONE, 0n),
+      syscallOfMounts(SYS_OPEN_TREE, BigInt(source.fd), NONE, cloning, NONE, 0n),
     );
     this.#check(
       "restrict a mount",
-      this.#setAttributes(tree, { set: NOSUID_NODEV, propagation: PROPAGATIONS.private }),
+      this.#setAttributes(tree, { ...flags, propagation: PROPAGATIONS.private }),
     );
     this.#check(
       "attach a mount",
@@ -81,15 +92,17 @@ export class ManagedMountCalls {
 
   /** Sets or clears a directory's immutable attribute (`chattr +i`), if the file system supports it. */
   setImmutable(directory: ForeignFile, isImmutable: boolean): void {
-    const { open, ioctl } = libc;
     const flags = new Uint32Array(2);
-    using opened = this.#own(
-      "open a directory",
-      open(cString(directory.path), constants.O_DIRECTORY | O_CLOEXEC),
-    );
-    if (ioctl(opened.fd, FS_IOC_GETFLAGS, flags) < 0) return;
+    using opened = this.#openDirectory(directory);
+    if (libc.ioctl(opened.fd, FS_IOC_GETFLAGS, flags) < 0) return;
     flags[0] = isImmutable ? flags[0] | FS_IMMUTABLE_FL : flags[0] & ~FS_IMMUTABLE_FL;
-    ioctl(opened.fd, FS_IOC_SETFLAGS, flags);
+    libc.ioctl(opened.fd, FS_IOC_SETFLAGS, flags);
+  }
+
+  isImmutable(directory: ForeignFile): boolean {
+    const flags = new Uint32Array(2);
+    using opened = this.#openDirectory(directory);
+    return libc.ioctl(opened.fd, FS_IOC_GETFLAGS, flags) >= 0 && (flags[0] & FS_IMMUTABLE_FL) !== 0;
   }
 
   /** Opens a directory entry. If the entry is missing, creates it as a directory that only root can enter. */
@@ -110,6 +123,10 @@ export class ManagedMountCalls {
 
   removeEmpty({ parent, name }: Entry): void {
     this.#check(`remove "${name}"`, libc.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
+  }
+
+  #openDirectory({ path }: ForeignFile): { fd: number } & Disposable {
+    return this.#own("open a directory", libc.open(cString(path), constants.O_DIRECTORY | O_CLOEXEC));
   }
 
   #setAttributes({ fd }: { fd: number }, { set = 0n, cleared = 0n, propagation = 0n }): bigint {

@@ -2,6 +2,7 @@
 
 import { readdir } from "node:fs/promises";
 import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
+import { sleep } from "../lib/async.ts";
 import { eachRecord, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { whileProgressing } from "../lib/progress.ts";
@@ -23,6 +24,8 @@ const LIST_HANDLES = /* sh */ String.raw`{
 const SOME_FAILED = 123;
 /** Time without a new entry after which the listing of open files fails, in milliseconds. */
 const LIST_IDLE_MS = 60_000;
+/** How long to wait for programs on the host to close their files, and how often to check. */
+export const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
 /** A working directory of a process, or a file that the process has open for writing. */
 interface Handle {
@@ -35,14 +38,21 @@ interface Handle {
 
 /**
  * Returns the programs whose working directory is in a directory, or that have one of its files open for
- * writing, each as `NAME (pid N)`. With `isWriting`, returns only the writers.
+ * writing, each as `NAME (pid N)`. With `isWriting`, returns only the writers. With `isOnHost`, omits
+ * containers, and counts this process only if its output goes there.
  */
-export async function programsIn(directory: string, { isWriting = false } = {}): Promise<string[]> {
+export async function programsIn(
+  directory: string,
+  { isWriting = false, isOnHost = false } = {},
+): Promise<string[]> {
+  const own = await namespaceOf("self");
+  const isOfHost = async ({ pid, link }: Handle) =>
+    pid === String(Deno.pid) ? /\/fd\/[12]$/.test(link) : await namespaceOf(pid) === own;
   const pids = new Set<string>();
-  await visitHandles(({ pid, target, isFile }) => {
-    if (isWithin(target, directory) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))) {
-      pids.add(pid);
-    }
+  await visitHandles(async (handle) => {
+    const { pid, target, isFile } = handle;
+    const isUse = isFile || (!isWriting && !target.endsWith(" (deleted)"));
+    if (isUse && isWithin(target, directory) && (!isOnHost || await isOfHost(handle))) pids.add(pid);
   }, { withFiles: true });
   return await describe(pids);
 }

@@ -35,7 +35,11 @@ async function renew(tree: string, paths: readonly string[]): Promise<void> {
   const inside = join(openedPath(opened), basename(tree));
   const list = paths.map((path) => `${join(inside, path)}\0`).sort((a, b) => b.length - a.length);
   const { signal } = new AbortController();
-  await using helper = new FileHelper("perl", ["-e", script, inside, ...EXACT_COPY], { opened, signal });
+  await using helper = new FileHelper("perl", ["-e", script, inside, ...EXACT_COPY], {
+    opened,
+    changesImmutable: true,
+    signal,
+  });
   await helper.feed(new Blob(list).stream());
   await helper.end();
 }

@@ -1,5 +1,4 @@
 import { createHash } from "node:crypto";
-import { resolve } from "node:path";
 import {
   ignoreMissing,
   makeDirectory,
@@ -65,24 +64,13 @@ export interface ManagedDirectory extends VolumeAtPath {
    * the path back.
    */
   successor?: string;
-  /**
-   * Whether the old directory, which the managed directory has replaced, has been searched once for files
-   * that changed after they were copied. Shells that are still inside the old directory lose access only
-   * after that search.
-   */
-  isSearched?: boolean;
   /** Current path of the managed directory, if one of its ancestors was renamed. */
   movedTo?: string;
   /**
-   * Examples of paths that changed in the replaced directory after it was copied into the volume. Absent
-   * until the search for such changes is complete.
+   * Set while the directory that the managed directory replaces may have a write block, or shells inside that
+   * must be cut off. `immutable` has the relative paths of the directories that the block has made immutable.
    */
-  lateChanges?: string[];
-  /**
-   * Number of files and directories that changed in the replaced directory after it was copied into the
-   * volume. Absent if there are none, or if version 0.4.0 searched for the changes.
-   */
-  lateEdits?: { files: number; directories: number };
+  writeBlock?: { immutable: string[] };
 }
 
 /**
@@ -124,31 +112,23 @@ export class ManagedDirectoryStore {
     return managed;
   }
 
-  /**
-   * Updates fields in the stored state of a managed directory, under the directory's lock. Does nothing if
-   * the directory has meanwhile been converted back to a plain directory.
-   */
-  async update({ id, original }: ManagedDirectory, fields: Partial<ManagedDirectory>): Promise<void> {
-    using _lock = await this.lock(id);
-    const present = await this.get(id);
-    if (present?.isTaken && present.original === original) await this.put({ ...present, ...fields });
-  }
-
   /** Deletes the stored state of a managed directory. The caller must hold the directory's lock. */
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
-    for (const list of Object.values(this.editLists(id))) await removeAll(list);
     await syncDirectory(this.#dir);
   }
 
   /**
-   * Returns the absolute paths of two lists of files that changed in a host directory after it was copied
-   * into its volume. `earlier` has the result of the first search for such files, and `list` has the final
-   * result.
+   * Asks the agent to block writes to a directory that awaits its conversion. The request lasts until disposal,
+   * or until this process dies.
    */
-  editLists(id: string): { list: string; earlier: string } {
-    const list = resolve(this.#dir, `${id}.edits`);
-    return { list, earlier: `${list}.first` };
+  requestWriteBlock(id: string): Promise<Disposable> {
+    return this.lock(`${id}.block`);
+  }
+
+  async isWriteBlockRequested(id: string): Promise<boolean> {
+    using lock = await this.tryLock(`${id}.block`);
+    return lock === undefined;
   }
 
   /**

@@ -9,6 +9,7 @@ import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
 import { isEmpty, ManagedMounts, refusal } from "./mod.ts";
 import { locationOf, type ManagedDirectory } from "./store.ts";
 import { repairTree } from "./stale_shells.ts";
+import { WriteBlocks } from "./write_block.ts";
 
 /**
  * What is left at a path when it stops being a managed directory: the directory that was there before the
@@ -23,15 +24,17 @@ export type Remains = "original" | "nothing";
  */
 export class ManagedDirectoryTransitions {
   readonly #mounts: ManagedMounts;
+  readonly #blocks: WriteBlocks;
 
   constructor(mounts: ManagedMounts) {
     this.#mounts = mounts;
+    this.#blocks = new WriteBlocks(mounts);
   }
 
   /**
    * Converts a host path to a managed directory, on which a volume is later mounted. Renames the existing
    * directory aside, mounts a placeholder at the path, and stores the new state. Every access to the
-   * placeholder fails. If the conversion fails, the existing directory is restored.
+   * placeholder fails. If the conversion fails, the existing directory is restored, with its write block.
    */
   async take(pending: ManagedDirectory): Promise<ManagedDirectory> {
     const mounts = this.#mounts;
@@ -60,15 +63,23 @@ export class ManagedDirectoryTransitions {
         await mounts.store.put(managed);
         using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });
         await syncDirectory(oldDirectories.path);
-        mounts.calls.rename(entry, { ...entry, parent: aside });
+        this.#blocks.whileMovable(managed, () => mounts.calls.rename(entry, { ...entry, parent: aside }));
+      } else if (managed.isMountPoint) {
+        // A disk cannot be renamed aside. It becomes read-only instead, for the shells that are inside.
+        managed.isFrozen = mountsAt(path)[0].options[0] === "rw";
+        await mounts.store.put(managed);
+        this.#blocks.remove(managed);
       }
-      using _bare = mounts.calls.openOrCreate(entry);
+      using bare = mounts.calls.openOrCreate(entry);
       mounts.block(managed);
+      if (managed.isFrozen) mounts.calls.makeReadOnly(bare);
       await syncDirectory(parent.path);
       if (managed.original !== undefined) await syncDirectory(dirname(managed.original));
-      return await mounts.store.put({ ...managed, isTaken: true });
+      const writeBlock = managed.original === undefined ? undefined : managed.writeBlock ?? { immutable: [] };
+      return await mounts.store.put({ ...managed, writeBlock, isTaken: true });
     } catch (error) {
       await this.#untake(managed);
+      await this.#blocks.restore(managed).catch(() => {}); // The next attempt repeats this, and reports a failure.
       throw error;
     }
   }
@@ -84,6 +95,7 @@ export class ManagedDirectoryTransitions {
     if (managed !== undefined && !managed.isTaken) await this.#untake(managed);
     if (managed?.successor === undefined) return managed;
     if (!await exists(dirname(locationOf(managed)))) throw refusal(managed, "its disk is not mounted");
+    this.#blocks.remove(managed);
     await this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor);
     await store.remove(id);
   }
@@ -106,6 +118,7 @@ export class ManagedDirectoryTransitions {
     const { store } = this.#mounts;
     using _lock = await store.lock(id);
     const managed = await this.recover(id);
+    if (managed !== undefined) this.#blocks.remove(managed);
     if (managed?.isTaken) {
       if (remains === "original" && managed.original !== undefined) await this.#putBack(managed);
       else await this.#vacate(managed);
@@ -122,6 +135,7 @@ export class ManagedDirectoryTransitions {
 
   async #putBack(managed: ManagedDirectory): Promise<void> {
     const oldDirectory = managed.original!;
+    this.#blocks.removeAt(oldDirectory, managed);
     if (await exists(oldDirectory)) await repairTree(oldDirectory);
     await this.#vacate(managed, oldDirectory);
     await Deno.remove(dirname(oldDirectory)).catch(ignoreMissing);
@@ -157,7 +171,8 @@ export class ManagedDirectoryTransitions {
 }
 
 /**
- * After a boot, mounts a placeholder on each managed directory on which every access fails. Needs no agent.
+ * After a boot, mounts a placeholder on each managed directory on which every access fails, and restores
+ * the write blocks of unfinished conversions. Needs no agent.
  * Skips directories at or below the paths in `except`. Returns a message for each failure. Idempotent.
  */
 export async function blockManagedDirectories(
@@ -172,6 +187,7 @@ export async function blockManagedDirectories(
       using lock = await mounts.store.tryLock(stored.id);
       const managed = lock && await new ManagedDirectoryTransitions(mounts).recover(stored.id);
       if (managed?.isTaken) mounts.block(managed);
+      else if (managed !== undefined) await new WriteBlocks(mounts).restore(managed);
     } catch (error) {
       problems.push(`Cannot block "${stored.path}": ${reasonOf(error)}`);
     }

@@ -1,23 +1,20 @@
 import assert from "node:assert/strict";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
-import { until } from "../../tests/support/until.ts";
-import { exists } from "../lib/files.ts";
-import { silentLog } from "../lib/log.ts";
 import { run } from "../mirror/context.ts";
 import { ManagedDirectoryConsent } from "./consent.ts";
 import { leadsTo, mountsOfManagedDirectory } from "./layers.ts";
-import { inspectOldDirectory } from "./inspection.ts";
-import { lastPassMs, noteLastPass } from "./late_edits.ts";
 import { ManagedMounts } from "./mod.ts";
 import type { ManagedDirectory } from "./store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { evictShells } from "./stale_shells.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 import { blockManagedDirectories, ManagedDirectoryTransitions } from "./transitions.ts";
+import { MAX_BLOCK_MOUNTS, WriteBlocks } from "./write_block.ts";
 
 const { signal } = new AbortController();
 const OWN_DISK = "mount -t tmpfs tmpfs disk/blog";
 const FILES = "cat compose.yaml data/rows; stat -c '%u %a' . data";
+const REFUSED = /Read-only file system|Operation not permitted/;
 const AS_BEFORE = "file\nrows\n33 2750\n70 700";
 
 /** A machine on a tmpfs, whose directory `disk/blog` has root's consent and a copy in a volume. `prepare` runs before it gets its files. */
@@ -45,34 +42,17 @@ async function copiedProject(prepare = "") {
     mounts.cover(managed, files);
     return managed;
   };
-  const take = async () => await show(await transitions.take(pending));
-  const inspect = async () => {
-    await inspectOldDirectory(pending.id, { mounts, log: silentLog, signal });
-    return (await store.get(pending.id))!.lateChanges;
-  };
+  const blocks = new WriteBlocks(mounts);
+  const stored = async () => (await store.get(pending.id))!;
+  const take = async () => await show(await transitions.take(await stored()));
   /** Does what a starting agent does, short of converting the directory. */
   const restart = async () => {
     assert.deepEqual(await blockManagedDirectories(store.dataDir), []);
     const managed = await store.get(pending.id);
     if (managed?.isTaken && !mountsOfManagedDirectory(managed).live) await show(managed);
   };
-  const lastPass = async () => {
-    const target = { store: mounts.volumes, volume: "blog.files" };
-    await nextFileTime(dir);
-    await noteLastPass(target);
-    await nextFileTime(dir);
-  };
-  const parts = { dir, path, volume, mounts, store, pending, transitions };
-  return Object.assign(stack.move(), { ...parts, sh, show, take, inspect, restart, lastPass });
-}
-
-/** Waits until the coarse clock of files has advanced. */
-async function nextFileTime(dir: string): Promise<void> {
-  const startMs = Date.now();
-  await until("the clock of files advances", () => {
-    Deno.writeTextFileSync(`${dir}/clock`, "tick");
-    return Deno.statSync(`${dir}/clock`).mtime!.getTime() > startMs + 1;
-  });
+  const parts = { dir, path, volume, mounts, store, pending, transitions, blocks };
+  return Object.assign(stack.move(), { ...parts, sh, show, take, stored, restart });
 }
 
 /** Returns transitions whose change number `at` fails. If they `die`, so do all later ones, which leaves what a kill leaves. */
@@ -113,6 +93,7 @@ for (const change of ["covering", "undoing", "releasing"]) {
             assert.match(String(error), /interrupted/);
           }
           if (fault === "power cut") site.mounts.unblock(managed);
+          if (fault === "power cut" && prepare === OWN_DISK) await site.sh("mount -o remount,bind,rw .");
           // The cleanup process of the journal repeats that.
           if (change === "undoing") await site.transitions.end(managed.id, "original");
           await site.restart();
@@ -140,22 +121,43 @@ Deno.test("a disk that is really full leaves a directory as it is, plain or mana
   );
 });
 
-Deno.test("shells in a directory and its subdirectories fail until they enter it anew", async () => {
-  await using site = await copiedProject();
-  await using top = new OpenShell();
-  await using inner = new OpenShell();
+/** Opens shells at the top of the project and in its subdirectory, and blocks writes. */
+async function blockedWithShells(site: Awaited<ReturnType<typeof copiedProject>>) {
+  await using stack = new AsyncDisposableStack();
+  const top = stack.use(new OpenShell());
+  const inner = stack.use(new OpenShell());
   await top.run(`cd ${site.path}`);
   await inner.run(`cd ${site.path}/data`);
-  await site.lastPass();
+  await site.blocks.impose(site.pending);
+  /** Asserts that neither shell can change anything. */
+  const assertBlocked = async () => {
+    for (const [each, prefixes] of [[top, ["", "data/"]], [inner, ["../", ""]]] as const) {
+      for (const file of [`${prefixes[0]}compose.yaml`, `${prefixes[1]}rows`]) {
+        for (const edit of [`echo late >>${file}`, `touch ${file}.new`, `rm ${file}`, `chmod 0 ${file}`]) {
+          assert.match(await each.run(edit), REFUSED, edit);
+        }
+      }
+    }
+  };
+  return Object.assign(stack.move(), { top, inner, assertBlocked });
+}
+
+Deno.test("shells in a directory and its subdirectories fail until they enter it anew", async () => {
+  await using site = await copiedProject();
+  await using shells = await blockedWithShells(site);
+  const { top, inner } = shells;
+  await shells.assertBlocked();
+  assert.match(await site.sh("echo late >>data/rows"), REFUSED);
+  assert.equal(await site.sh(FILES), AS_BEFORE);
   const managed = await site.take();
+  await shells.assertBlocked();
   await site.sh("echo live >data/rows");
   const assertShutOut = async () => {
     for (const command of ["cat data/rows", "cat rows", "cat ../compose.yaml", "touch new"]) {
       for (const each of [top, inner]) assert.match(await each.run(command), /No such file/);
     }
   };
-  await top.run("echo late >>compose.yaml");
-  assert.deepEqual(await site.inspect(), ["compose.yaml"]);
+  await site.blocks.finish(managed);
   await assertShutOut();
   assert.equal(await top.run("cd .; cat compose.yaml"), "file");
   assert.equal(await inner.run("cd .; cat rows"), "live");
@@ -169,78 +171,91 @@ Deno.test("shells in a directory and its subdirectories fail until they enter it
     managed.original!,
   );
   await site.transitions.end(managed.id, "original");
-  assert.equal(await site.sh(FILES), AS_BEFORE.replace("file", "file\nlate"));
+  assert.equal(await site.sh(FILES), AS_BEFORE);
 });
 
-Deno.test("a shell below a managed mount point cannot write, and its edits are kept", async () => {
+Deno.test("a shell below a managed mount point cannot write", async () => {
   await using site = await copiedProject(OWN_DISK);
-  const { mounts } = site;
-  await using user = new OpenShell();
-  await site.lastPass();
-  await user.run(`cd ${site.path}; echo late >compose.yaml`);
+  await using shells = await blockedWithShells(site);
+  await shells.assertBlocked();
   const managed = await site.take();
-  using below = mounts.openBelow(managed);
-  await site.show(await mounts.freeze(managed, below));
-  await inspectOldDirectory(managed.id, { mounts, below, log: silentLog, signal });
-  assert.match(await user.run("touch new"), /Read-only/);
-  assert.deepEqual((await site.store.get(managed.id))!.lateChanges, ["compose.yaml"]);
-  assert.equal(await user.run("cd .; cat compose.yaml"), "file");
+  for (const each of [shells.top, shells.inner]) assert.match(await each.run("touch new"), /Read-only/);
+  assert.equal(await shells.top.run("cd .; cat compose.yaml"), "file");
   await site.transitions.end(managed.id, "original");
-  assert.equal(await site.sh("touch new; cat compose.yaml"), "late");
+  assert.equal(await site.sh(`touch new data/new; ${FILES}`), AS_BEFORE);
 });
 
-Deno.test("late edits are listed, stay in the old directory, and leave the volume alone", async () => {
-  const cases: [edit: string, list: string[]][] = [
-    [":", []],
-    ["echo edit | tee compose.yaml data/new", ["./compose.yaml", "./data/", "./data/new"]],
-    ["rm data/rows", ["./data/"]],
-    ["mv data old", ["./", "./old/"]],
-    ["echo 1 >\"data/$(printf 'a\\nb\\033')\"", ["./data/", "./data/a?b?"]],
-    ["rm -r *", []],
-  ];
-  for (const [edit, list] of cases) {
+Deno.test("a shell cannot write above its directory, also after the rename", async () => {
+  await using site = await copiedProject();
+  await using user = new OpenShell();
+  await user.run(`mkdir -p ${site.path}/data/a/b; cd ${site.path}/data/a/b; touch $'\\xff' $'a - b\\n'`);
+  await site.blocks.impose(site.pending);
+  for (const step of [() => {}, site.take]) {
+    await step();
+    for (const path of ["new", "../new", "../../rows", "../../../new", "../../../compose.yaml"]) {
+      assert.match(await user.run(`touch ${path}`), REFUSED, path);
+    }
+  }
+  await site.blocks.finish(await site.stored());
+  assert.equal(await shell('rm -r "$1"', (await site.stored()).original!), "");
+});
+
+Deno.test("the owner can delete the old directory after the conversion, or after its end", async () => {
+  for (const step of ["finish", "end"]) {
     await using site = await copiedProject();
-    await site.lastPass();
-    const edited = await site.sh(`{ ${edit}; } >/dev/null; echo upload >"$1/data/photo"; grep -r . | sort`);
-    const { id, original } = await site.take();
-    await site.inspect();
-    const { lateEdits } = (await site.store.get(id))!;
-    const listed = lateEdits ? (await shell('cat "$1"', site.store.editLists(id).list)).split("\n") : [];
-    assert.deepEqual(listed, list, edit);
-    assert.equal(await shell('cd "$1"; grep -r . | sort', original!), edited, edit);
-    assert.equal(
-      await site.sh("echo $(grep -r . | sort)"),
-      "compose.yaml:file data/photo:upload data/rows:rows",
-      edit,
-    );
-    assert.equal(await lastPassMs({ store: site.mounts.volumes, volume: "blog.files" }), undefined);
+    await using shells = await blockedWithShells(site);
+    await shells.inner.run("cd /");
+    const managed = await site.take();
+    await (step === "finish" ? site.blocks.finish(managed) : site.transitions.end(managed.id, "nothing"));
+    assert.equal(await shell('rm -r "$1"', managed.original!), "");
   }
 });
 
-Deno.test("all of very many late edits are counted and listed", async () => {
-  await using site = await copiedProject();
-  await site.lastPass();
-  await site.sh("cd data; seq --format=%0200g 30000 | xargs touch");
-  const { id } = await site.take();
-  assert.equal((await site.inspect())!.length, 3);
-  assert.deepEqual((await site.store.get(id))!.lateEdits, { files: 30_000, directories: 1 });
-  const { list } = site.store.editLists(id);
-  assert.equal(await shell('wc -l <"$1"', list), "30001");
-  await site.transitions.end(id, "original");
-  assert.equal(await exists(list), false);
+Deno.test("an undo lifts the write block, and keeps the owner's immutable directories", async () => {
+  for (const isTaken of [false, true]) {
+    await using site = await copiedProject();
+    await site.sh("chattr +i data");
+    await using shells = await blockedWithShells(site);
+    if (isTaken) await site.take();
+    await site.transitions.end(site.pending.id, "original");
+    assert.equal(await shells.top.run("touch new; echo more >>data/rows; mv compose.yaml other"), "");
+    assert.match(await shells.inner.run("touch new"), REFUSED);
+  }
 });
 
-Deno.test("files missing in the old directory after a shell lockout stay in the volume", async () => {
+Deno.test("a write block lasts wherever the conversion is interrupted, and can be lifted", async () => {
+  for (const prepare of ["", OWN_DISK]) {
+    for (let at = 1, isDone = false; !isDone; at++) {
+      await using site = await copiedProject(prepare);
+      await using shells = await blockedWithShells(site);
+      const faulty = interrupted(site.store.dataDir, { at, dies: true });
+      isDone = await faulty.take(await site.stored()).then(() => true, () => false);
+      await site.restart();
+      assert.match(await shells.top.run("touch new"), REFUSED, `at ${at} ${prepare}`);
+      assert.match(await shells.top.run("touch data/rows"), REFUSED, `at ${at} ${prepare}`);
+      await site.transitions.end(site.pending.id, "original");
+      assert.equal(
+        await site.sh(`touch new data/new compose.yaml; ${FILES}`),
+        AS_BEFORE,
+        `at ${at} ${prepare}`,
+      );
+    }
+  }
+});
+
+Deno.test("a program that could still write prevents the write block, and is named", async () => {
   await using site = await copiedProject();
-  await site.lastPass();
-  const { original } = await site.take();
-  // A program has created a file anew while the entries of its directory were moved.
-  await shell(
-    'cd "$1/.."; ln -s /opened/blog blog.old; mkdir blog.new; mv blog/* blog.new; touch blog/compose.yaml',
-    original!,
+  await using user = new OpenShell();
+  await user.run(`cd ${site.path}; exec 3>>data/rows`);
+  await assert.rejects(
+    site.blocks.impose(site.pending),
+    /bash \(pid \d+\) has a file there open for writing/,
   );
-  assert((await site.inspect())!.includes("compose.yaml"));
-  assert.equal(await site.sh(FILES), AS_BEFORE);
+  assert.equal(await user.run(`exec 3>&-; seq ${MAX_BLOCK_MOUNTS} | xargs touch`), "");
+  await assert.rejects(site.blocks.impose(site.pending), /with over 2000 entries; leave that directory/);
+  assert.equal(await user.run("touch new; cd /"), "");
+  await site.blocks.impose(site.pending);
+  assert.match(await site.sh("touch new"), REFUSED);
 });
 
 Deno.test("a missing bare directory is never created, and other files are never hidden", async () => {

@@ -1,8 +1,11 @@
+import { posix } from "node:path";
 import { isSystemPath, isWithin } from "./names.ts";
 
 const MOUNT_TABLE = "/proc/self/mountinfo";
 /** Prefix of the file system type of a managed directory's placeholder. */
 const FAILING_TYPE = "fuse.cover_";
+/** Mount options that mark the read-only mounts of a write block. The first implies the second, so few others have both. */
+const WRITE_BLOCK_OPTIONS = "noatime,nodiratime";
 
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
 export interface HostMount {
@@ -27,9 +30,27 @@ export interface HostMount {
   isUnbindable: boolean;
 }
 
-/** Returns the mounts of this process. */
+/** Returns the mounts of this process, except those of write blocks, which show the same files as without them. */
 export function readMountTable(): HostMount[] {
-  return parseMountTable(Deno.readTextFileSync(MOUNT_TABLE));
+  const table = parseMountTable(Deno.readTextFileSync(MOUNT_TABLE));
+  return table.filter((mount) => !isWriteBlock(mount, table));
+}
+
+/** Returns the mounts of all write blocks; see runtime/managed_directories/write_block.ts. */
+export function readWriteBlocks(): HostMount[] {
+  const text = Deno.readTextFileSync(MOUNT_TABLE);
+  const table = text.includes(WRITE_BLOCK_OPTIONS) ? parseMountTable(text) : [];
+  return table.filter((mount) => isWriteBlock(mount, table));
+}
+
+/** Whether a mount has the options of a write block, and shows the very file that it is mounted on. */
+function isWriteBlock(
+  { options, parentId, device, root, path }: HostMount,
+  table: readonly HostMount[],
+): boolean {
+  if (options[0] !== "ro" || !options.join().includes(WRITE_BLOCK_OPTIONS)) return false;
+  const parent = table.find(({ id }) => id === parentId);
+  return parent?.device === device && root === posix.join(parent.root, posix.relative(parent.path, path));
 }
 
 /** Returns the mounts in the text of a process's `mountinfo`. */

@@ -77,6 +77,8 @@ export interface Access {
    * files that it creates.
    */
   dropsSetId?: boolean;
+  /** Whether the program may set and clear the immutable attribute of files. */
+  changesImmutable?: boolean;
 }
 
 /** A program and its arguments. */
@@ -104,6 +106,7 @@ export function sandboxed(
     cwd = "/",
     isOnNetwork,
     dropsSetId,
+    changesImmutable,
   }: Access,
 ): Command {
   const path = findProgram(command.program);
@@ -117,7 +120,11 @@ export function sandboxed(
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
-  const capabilities = [CAPABILITIES, ...dropsSetId ? [] : ["+fsetid", "+setfcap"]];
+  const capabilities = [
+    CAPABILITIES,
+    ...dropsSetId ? [] : ["+fsetid", "+setfcap"],
+    ...changesImmutable ? ["+linux_immutable"] : [],
+  ];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
   const args = [
     ...namespaces,

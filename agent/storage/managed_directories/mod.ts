@@ -79,8 +79,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly #reconciler: Reconciler;
   /**
    * Serializes the work on managed directories. The key is the volume's name, so that a stalled volume does
-   * not delay the others. The inspection of an old directory uses the managed directory's id as its key
-   * instead.
+   * not delay the others. The work on an old directory uses the managed directory's id as its key instead.
    */
   readonly #turns = new KeyedLock();
   readonly #publishing = new SharedRuns(() => this.#publish());
@@ -226,7 +225,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
         const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
         for (const managed of due) {
           void this.#reconcile(managed).then(async () => {
-            if (!managed.lateChanges && !this.#turns.isBusy(managed.id)) await this.#inspect(managed);
+            if (managed.writeBlock && !this.#turns.isBusy(managed.id)) await this.#finish(managed);
           });
         }
         await this.#publishing.run();
@@ -248,7 +247,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     // first pass only publishes that fact, and the second pass mounts the directories.
     for (let pass = 0; pass < 2; pass++) {
       await allDone((await own()).map((managed) => this.#reconcile(managed)));
-      if (awaitsInspection) await allDone((await own()).map((managed) => this.#inspect(managed)));
+      if (awaitsInspection) await allDone((await own()).map((managed) => this.#finish(managed)));
       await this.#publishing.run();
     }
     return { covers: await Promise.all((await own()).map((managed) => this.#status(managed))) };
@@ -277,16 +276,18 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     }
   }
 
-  /**
-   * Inspects the old directory that a managed directory has replaced, for changes made after its files were
-   * copied to the volume. Logs any error instead of throwing it.
-   */
-  async #inspect({ id, path }: ManagedDirectory): Promise<void> {
+  /** Finishes the conversion's work on the old directory. Logs any error instead of throwing it. */
+  async #finish({ id, path }: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
-    await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
-      if (!signal.aborted) {
-        this.#options.log.warn("cannot inspect a managed directory", { path, reason: reasonOf(error) });
-      }
+    await this.#turns.run(id, () => this.#reconciler.finish(id), { signal }).catch((error) => {
+      if (signal.aborted) return;
+      this.#options.log.warn(
+        "the old directory of a managed directory stays read-only while programs use it",
+        {
+          path,
+          reason: reasonOf(error),
+        },
+      );
     });
   }
 
@@ -296,19 +297,15 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     const leasedIds = [...leased.keys()];
     const all = await this.#read();
     const taken = all.filter(({ isTaken }) => isTaken);
-    for (const id of leasedIds.filter((id) => !taken.some((each) => each.id === id))) {
-      leased.delete(id);
-      if (!this.#turns.isBusy(id)) this.#reconciler.closeOldDirectory(id);
-    }
+    for (const id of leasedIds.filter((id) => !taken.some((each) => each.id === id))) leased.delete(id);
     const byApplication = Map.groupBy(taken, ({ application }) => application);
     for (const [application, managedDirectories] of byApplication) {
       const folders = await Promise.all(managedDirectories.map(async (managed) => {
-        // Publish the path of the old directory, which the managed directory has replaced, only after it has
-        // been checked for files that changed after they were copied. The CLI invites the user to delete that
-        // directory, and the check would mistake the deletion for such a change.
+        // Publish the path of the old directory only once its write block is lifted, because the CLI invites
+        // the user to delete that directory.
         const directory = await this.#describe({
           ...managed,
-          original: managed.lateChanges && managed.original,
+          original: managed.writeBlock ? undefined : managed.original,
         });
         return leased.has(managed.id) && mountsOfManagedDirectory(managed).live !== undefined
           ? directory
@@ -328,15 +325,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   async #describe(managed: ManagedDirectory) {
     const { id, volume, original = "" } = managed;
     const hasOldDirectory = original !== "" && await exists(original);
-    const { lateChanges = [], lateEdits }: Partial<ManagedDirectory> = hasOldDirectory || managed.isMountPoint
-      ? managed
-      : {};
     return {
       path: locationOf(managed),
       volume,
       original: hasOldDirectory ? original : "",
-      lateChanges,
-      lateEdits: lateEdits && { ...lateEdits, list: this.#store.editLists(id).list },
       problem: this.#problems.get(id) ?? "",
     };
   }

@@ -1,10 +1,9 @@
 import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
-import { type ForeignFile } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
-import { hasDiskAt, mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
+import { mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
 import type { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
 import {
   locationOf,
@@ -18,7 +17,7 @@ import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { workingDirectoryPath } from "../../../runtime/lib/processes.ts";
-import { inspectOldDirectory } from "../../../runtime/managed_directories/inspection.ts";
+import { WriteBlocks } from "../../../runtime/managed_directories/write_block.ts";
 import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 
@@ -37,6 +36,9 @@ export interface ReconcilerOptions {
      * undone.
      */
     servesWith(application: string, directory: { volume: string }): boolean;
+    names: ReadonlySet<string>;
+    /** Returns whether the application's migration from Docker can still be undone. */
+    isWithheld(application: string): boolean;
   };
   log: Log;
   signal: AbortSignal;
@@ -50,11 +52,7 @@ export class Reconciler {
    */
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
-  /**
-   * Open handles of old directories that are mount points, and so are no longer reachable by path. Kept until
-   * their inspection, by the id of the managed directory.
-   */
-  readonly #oldDirectories = new Map<string, ForeignFile>();
+  readonly #blocks: WriteBlocks;
   readonly #bans = new Set<{ names: readonly string[] }>();
   /**
    * Number of calls of {@linkcode ban}, which forbids mounting certain volumes. An operation compares the
@@ -64,6 +62,7 @@ export class Reconciler {
 
   constructor(options: ReconcilerOptions) {
     this.#options = options;
+    this.#blocks = new WriteBlocks(options.mounts);
   }
 
   /** Prevents these volumes from being mounted at their managed directories, until the result is disposed. */
@@ -89,15 +88,10 @@ export class Reconciler {
     // was started by hand there could not run any program once its working directory is gone.
     if (isWithin(workingDirectoryPath() ?? "/", locationOf(managed))) Deno.chdir("/");
     if (!managed.isTaken) {
-      if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
-      managed = await transitions.take(managed);
-    }
-    if (
-      managed.isMountPoint && managed.lateChanges === undefined && hasDiskAt(locationOf(managed)) &&
-      !this.#oldDirectories.has(id)
-    ) {
-      this.#oldDirectories.set(id, mounts.openBelow(managed));
-      managed = await mounts.freeze(managed, this.#oldDirectories.get(id)!);
+      if (!managed.isAsked && !apps.servesWith(managed.application, managed)) {
+        return await this.#adjustWriteBlock(managed);
+      }
+      managed = await transitions.take(await this.#blocks.restore(managed));
     }
     const volume = await this.#heldVolume(managed);
     const source = volume &&
@@ -116,22 +110,24 @@ export class Reconciler {
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
   }
 
-  /**
-   * Checks the old directory that a managed directory has replaced, for changes made after its files were
-   * copied. See {@linkcode inspectOldDirectory}.
-   */
-  async inspect(id: string): Promise<void> {
-    await inspectOldDirectory(id, { ...this.#options, below: this.#oldDirectories.get(id) });
-    if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOldDirectory(id);
+  /** Cuts off the shells in the old directory that a managed directory has replaced, and lifts its write block. */
+  async finish(id: string): Promise<void> {
+    const { store } = this.#options;
+    using _lock = await store.lock(id);
+    const managed = await store.get(id);
+    if (managed?.isTaken) await this.#blocks.finish(managed);
   }
 
   /**
-   * Closes the handle of an old directory, so that the file system below the managed directory can be
-   * unmounted. No inspection may be running.
+   * Blocks writes to a directory that awaits its deployment, for as long as root's command asks for that. If
+   * the command fails or dies, the block is lifted, unless a migration's services are using the volume.
    */
-  closeOldDirectory(id: string): void {
-    this.#oldDirectories.get(id)?.[Symbol.dispose]();
-    this.#oldDirectories.delete(id);
+  async #adjustWriteBlock(managed: ManagedDirectory): Promise<void> {
+    const { store, apps } = this.#options;
+    const { id, application } = managed;
+    if (await store.isWriteBlockRequested(id)) await this.#blocks.impose(managed);
+    else if (apps.names.has(application) && apps.isWithheld(application)) await this.#blocks.restore(managed);
+    else await this.#blocks.lift(managed);
   }
 
   async #show(managed: ManagedDirectory, { name, isMirrored }: StoredVolume): Promise<void> {

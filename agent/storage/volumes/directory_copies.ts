@@ -5,7 +5,6 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
-import { noteLastPass } from "../../../runtime/managed_directories/late_edits.ts";
 import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
@@ -74,7 +73,6 @@ export class DirectoryCopies {
         if ((await volumes.store.get(name))?.workload) {
           throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
         }
-        if (step === "finish") await noteLastPass({ store: volumes.store, volume: name });
         // The amount of changed data is unknown, so this pass has no total.
         await listed(0, () => this.#whileSpaceLasts(copy[step], scope.signal));
       }));

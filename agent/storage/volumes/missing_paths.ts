@@ -4,7 +4,8 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { shellWord } from "../../../runtime/lib/text.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
-import { isPublicPath, isSystemPath } from "../../../runtime/volumes/names.ts";
+import { readWriteBlocks } from "../../../runtime/volumes/mount_table.ts";
+import { isPublicPath, isSystemPath, isWithin } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 
 interface DiskOptions {
@@ -25,6 +26,7 @@ export async function requirePaths(
   const { store } = options;
   for (const path of hostPathsOf(mounts)) await requireDisk(path, options);
   await observeDisks(mounts, options);
+  requireWritable(mounts);
   for (const mount of mounts) {
     if (mount.type === "bind" && !mount.createsSource && !isPublicPath(mount.source)) {
       if (await isMissing(mount.source)) throw absence(mount.source);
@@ -60,6 +62,20 @@ async function requireDisk(path: string, { sourceDisks, nodeName }: DiskOptions)
     `Cannot mount "${shown}": its file system is not mounted at ${mountPoint.slice(0, 256)}; mount it, or ` +
       `if you have moved the files off it, run this as root on ${nodeName}: ` +
       `hypercore node forget-disk ${shellWord(shown)}`,
+  );
+}
+
+/** Throws `unavailable` if a writable mount's source has a write block, which the workload would keep. */
+function requireWritable(mounts: readonly ContainerMount[]): void {
+  const paths = hostPathsOf(mounts.filter(({ isReadOnly }) => !isReadOnly));
+  const blocks = paths.length === 0 ? [] : readWriteBlocks();
+  const blocked = paths.find((path) => blocks.some((block) => isWithin(path, block.path)));
+  if (blocked === undefined) return;
+  throw new RuntimeError(
+    "unavailable",
+    `Cannot mount "${
+      blocked.slice(0, 256)
+    }": it is being converted to a managed directory; wait for "hypercore up" to end`,
   );
 }
 

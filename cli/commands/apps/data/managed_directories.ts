@@ -5,7 +5,6 @@
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { lateChangesText } from "../../../../agent/spec/home/home_text.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService, type CoverStatus } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
@@ -13,7 +12,6 @@ import { sleep } from "../../../../runtime/lib/async.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
-import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { Attempt } from "../plan/planned.ts";
@@ -40,6 +38,9 @@ export async function consentToManage(managing: ConvertingDeployment): Promise<v
   const { managedPlan: { folders, sharedVolumes }, api, action } = managing;
   if (pathsOf(managing.managedPlan).length === 0) return;
   await withdrawUnusedConsents(managing);
+  for (const { path } of folders) {
+    await rootAccess(managing)!.requireConvertible(path).catch(api.failure(action));
+  }
   await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), managing);
   // As in Docker, only root can access the files of a volume, which may include private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
@@ -75,6 +76,23 @@ export async function stopUsers(
   await journal.save();
   if (code === exitCode.ok) return;
   throw new CommandError(`${action}: its services must stop before their directories are copied`);
+}
+
+/**
+ * Makes writes to the directories fail, so that no edit misses their last copy. The block lasts until the
+ * conversion, or else until `requests` is disposed. Throws {@linkcode CommandError}.
+ */
+export async function blockWrites(
+  managing: ConvertingDeployment,
+  { requests, interrupt }: { requests: DisposableStack; interrupt: Interrupt },
+): Promise<void> {
+  const { managedPlan: { folders }, action } = managing;
+  if (folders.length === 0) return;
+  for (const { path } of folders) requests.use(await rootAccess(managing)!.requestWriteBlock(path));
+  const failed = (await settle(managing, { interrupt })).find(({ state, problem }) =>
+    state === "pending" && problem !== ""
+  );
+  if (failed !== undefined) throw new CommandError(printable(`${action}: ${failed.problem}`, Infinity));
 }
 
 /**
@@ -123,19 +141,13 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
  * shell must re-enter its working directory.
  */
 export async function reportManagedDirectories(all: readonly ConvertingDeployment[]): Promise<void> {
-  const [{ known, io }] = all;
+  const [{ io }] = all;
   using interrupt = untilInterrupted(io);
   const states: CoverStatus[] = [];
-  for (const each of all) {
-    const inspection = settle(each, { interrupt, awaitsInspection: true });
-    states.push(
-      ...await withElapsedTime(inspection, { label: "checking the old directories for late changes", io }),
-    );
-  }
+  for (const each of all) states.push(...await settle(each, { interrupt, awaitsInspection: true }));
   const taken = states.filter(({ state, problem }) => state !== "pending" && problem === "");
   const warnings = taken.flatMap((each) => [
     ...each.warning.split("\n").filter(Boolean),
-    ...each.lateChanges.length > 0 ? [lateChangesText(each, known.node)] : [],
     ...each.state === "away"
       ? [`every access to ${each.path} fails until its data has moved to this node`]
       : [],

@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { findApplication } from "../../../client/names.ts";
 import { followRollout } from "../rollout/rollout.ts";
 import type { Journal, StoppedServices } from "../deployment/changes.ts";
@@ -66,6 +67,8 @@ async function startServices(
   { api, io }: Undoing,
 ): Promise<void> {
   const action = `Cannot start the services of "${application}" again`;
+  // Let the agent lift the write block of an abandoned conversion, for which the services would wait.
+  await api.client(CoverService).settle({ application }, { timeoutMs: 0 }).catch(api.failure(action));
   await followRollout(
     {
       api,

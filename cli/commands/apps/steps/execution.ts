@@ -24,6 +24,8 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
    * Locks on the volumes that are being seeded. They are held until the rollout or its rollback has finished.
    */
   readonly copyLocks = new DisposableStack();
+  /** Requests to block writes to the directories that are being converted. They end before a rollback. */
+  readonly writeBlocks = new DisposableStack();
   readonly #plans: readonly P[];
   readonly #journal: CommandJournal;
   readonly #undo: Undo;
@@ -59,6 +61,7 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     using _copyLocks = this.copyLocks;
     let code: number = exitCode.failed;
     try {
+      using _writeBlocks = this.writeBlocks;
       code = await steps(this.attempts);
     } finally {
       if (code !== exitCode.ok) await this.#rollBack();

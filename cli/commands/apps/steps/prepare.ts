@@ -6,7 +6,7 @@
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
 import { Copier, planTransfers, requireSpace } from "../data/copier.ts";
 import { beginCopy, hasCopies } from "../mounts/copy_record.ts";
-import { consentToManage, stopUsers } from "../data/managed_directories.ts";
+import { blockWrites, consentToManage, stopUsers } from "../data/managed_directories.ts";
 import { pendingPaths } from "../mounts/mod.ts";
 import type { Attempt } from "../plan/planned.ts";
 import { buildsOf } from "../project/read_project.ts";
@@ -47,7 +47,7 @@ interface CopyHooks {
  * the applications, and copies project files into volumes. Throws `CommandError`.
  */
 export async function prepareImagesAndData(
-  { attempts, copyLocks }: Pick<Execution, "attempts" | "copyLocks">,
+  { attempts, copyLocks, writeBlocks }: Pick<Execution, "attempts" | "copyLocks" | "writeBlocks">,
   hooks?: CopyHooks,
 ): Promise<void> {
   for (const each of attempts) await offerHttps(each);
@@ -56,7 +56,7 @@ export async function prepareImagesAndData(
   for (const each of attempts) allowed.defer(await giveGrants(each.mounts.grants, each));
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
-  await seedVolumes(checked, { copyLocks, hooks });
+  await seedVolumes(checked, { copyLocks, writeBlocks, hooks });
   // From here on, do not revoke the host paths and permissions that were just granted, even if the deployment
   // fails. Replicas that use them may keep running after a failed rollout.
   allowed.move();
@@ -86,7 +86,7 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
  */
 async function seedVolumes(
   all: readonly Checked[],
-  { copyLocks, hooks }: { copyLocks: DisposableStack; hooks?: CopyHooks },
+  { copyLocks, writeBlocks, hooks }: Pick<Execution, "copyLocks" | "writeBlocks"> & { hooks?: CopyHooks },
 ): Promise<void> {
   if (all.length === 0) return;
   using interrupt = untilInterrupted(all[0].io);
@@ -100,6 +100,7 @@ async function seedVolumes(
   for (const copier of copiers) await copier.catchUp();
   await hooks?.beforeFinalPass(interrupt);
   for (const each of all) await stopUsers(each, interrupt);
+  for (const each of all) await blockWrites(each, { requests: writeBlocks, interrupt });
   for (const copier of copiers) await copier.finish();
   for (const each of all) await seedPaths(each.mounts.unseeded, { ...each, interrupt });
 }

@@ -4,15 +4,13 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { LateEdits } from "./home_pb.ts";
-import { file_hypercore_v1_home } from "./home_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/cover.proto.
  */
 export const file_hypercore_v1_cover: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJBChJGaW5kV3JpdGVyc1JlcXVlc3QSKwoFcGF0aHMYASADKAsyHC5oeXBlcmNvcmUudjEuSWRlbnRpZmllZFBhdGgiLwoOSWRlbnRpZmllZFBhdGgSDAoEcGF0aBgBIAEoCRIPCgdmaWxlX2lkGAIgASgJIkEKE0ZpbmRXcml0ZXJzUmVzcG9uc2USKgoHd3JpdGVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5QYXRoV3JpdGVycyJZCgtQYXRoV3JpdGVycxISCgppc19tb3VudGVkGAEgASgIEhsKE2hhc191bmtub3duX3dyaXRlcnMYAiABKAgSGQoRY29udGFpbnNfd3JpdGFibGUYAyABKAgiRQoTU2V0dGxlQ292ZXJzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIZChFhd2FpdHNfaW5zcGVjdGlvbhgCIAEoCCJBChRTZXR0bGVDb3ZlcnNSZXNwb25zZRIpCgZjb3ZlcnMYASADKAsyGS5oeXBlcmNvcmUudjEuQ292ZXJTdGF0dXMisQEKC0NvdmVyU3RhdHVzEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg0KBXN0YXRlGAQgASgJEg8KB3Byb2JsZW0YBSABKAkSEAoIb3JpZ2luYWwYBiABKAkSDwoHd2FybmluZxgIIAEoCRIUCgxsYXRlX2NoYW5nZXMYCSADKAkSKwoKbGF0ZV9lZGl0cxgKIAEoCzIXLmh5cGVyY29yZS52MS5MYXRlRWRpdHMyswEKDENvdmVyU2VydmljZRJPCgZTZXR0bGUSIS5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5TZXR0bGVDb3ZlcnNSZXNwb25zZRJSCgtGaW5kV3JpdGVycxIgLmh5cGVyY29yZS52MS5GaW5kV3JpdGVyc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuRmluZFdyaXRlcnNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_home]);
+  fileDesc("ChhoeXBlcmNvcmUvdjEvY292ZXIucHJvdG8SDGh5cGVyY29yZS52MSJBChJGaW5kV3JpdGVyc1JlcXVlc3QSKwoFcGF0aHMYASADKAsyHC5oeXBlcmNvcmUudjEuSWRlbnRpZmllZFBhdGgiLwoOSWRlbnRpZmllZFBhdGgSDAoEcGF0aBgBIAEoCRIPCgdmaWxlX2lkGAIgASgJIkEKE0ZpbmRXcml0ZXJzUmVzcG9uc2USKgoHd3JpdGVycxgBIAMoCzIZLmh5cGVyY29yZS52MS5QYXRoV3JpdGVycyJZCgtQYXRoV3JpdGVycxISCgppc19tb3VudGVkGAEgASgIEhsKE2hhc191bmtub3duX3dyaXRlcnMYAiABKAgSGQoRY29udGFpbnNfd3JpdGFibGUYAyABKAgiRQoTU2V0dGxlQ292ZXJzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIZChFhd2FpdHNfaW5zcGVjdGlvbhgCIAEoCCJBChRTZXR0bGVDb3ZlcnNSZXNwb25zZRIpCgZjb3ZlcnMYASADKAsyGS5oeXBlcmNvcmUudjEuQ292ZXJTdGF0dXMilAEKC0NvdmVyU3RhdHVzEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEg0KBXN0YXRlGAQgASgJEg8KB3Byb2JsZW0YBSABKAkSEAoIb3JpZ2luYWwYBiABKAkSDwoHd2FybmluZxgIIAEoCUoECAkQCkoECAoQC1IMbGF0ZV9jaGFuZ2VzUgpsYXRlX2VkaXRzMrMBCgxDb3ZlclNlcnZpY2USTwoGU2V0dGxlEiEuaHlwZXJjb3JlLnYxLlNldHRsZUNvdmVyc1JlcXVlc3QaIi5oeXBlcmNvcmUudjEuU2V0dGxlQ292ZXJzUmVzcG9uc2USUgoLRmluZFdyaXRlcnMSIC5oeXBlcmNvcmUudjEuRmluZFdyaXRlcnNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkZpbmRXcml0ZXJzUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.FindWritersRequest
@@ -115,9 +113,7 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Whether to also wait for the report of files that were edited in an old directory after its content was
-   * copied into a volume. The report is made once shells can no longer use the old directories, and requires
-   * a scan of all files.
+   * Whether to also wait until shells can no longer use the old directories, and root can delete them.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -193,19 +189,6 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
    * @generated from field: string warning = 8;
    */
   warning: string;
-
-  /**
-   * Files that changed in the old host directory after it was copied to the volume, so that the volume lacks
-   * these changes. See HomeFolder.
-   *
-   * @generated from field: repeated string late_changes = 9;
-   */
-  lateChanges: string[];
-
-  /**
-   * @generated from field: hypercore.v1.LateEdits late_edits = 10;
-   */
-  lateEdits?: LateEdits | undefined;
 };
 
 /**
