@@ -82,8 +82,8 @@ export interface PathRow {
    */
   readonly folder?: string;
   /**
-   * Whether services on other nodes get a copy of the path's files from the last deployment, while services
-   * on the node that has the path get a bind mount.
+   * Whether services on other nodes get a stored copy of the path's files, while services on the node that
+   * has the path get a bind mount.
    */
   readonly hasCopy: boolean;
   /** Why the path stays a plain bind mount although its services request mirrors or backups. */
