@@ -9,7 +9,7 @@ import { startMountingNodes } from "./mounting_nodes.ts";
 
 Deno.test("no edit gets lost in the old directory of a conversion", async ({ step }) => {
   await using stack = new AsyncDisposableStack();
-  const { nodes: [node] } = stack.use(await startMountingNodes(["n1"]));
+  const { nodes: [node] } = stack.use(await startMountingNodes(["n1", "n2"]));
   const cwd = `${stack.adopt(Deno.realPathSync(Deno.makeTempDirSync()), removeWithMounts)}/blog`;
   const root = new RootAccess(node.dataDir, "blog");
   stack.defer(() => root.endManagedDirectory(cwd));
