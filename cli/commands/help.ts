@@ -48,7 +48,7 @@ const NODE_GROUPS = {
   "Show nodes:": "list info",
   "Add nodes:": "add join-token join",
   "Maintain and remove nodes:": "drain cordon uncordon remove lost leave",
-  "Give workloads access to this machine:": "allow disallow",
+  "Give workloads access to this machine:": "allow disallow forget-disk",
   "Verify and ban nodes:": "identity attest revoke review confirm discard",
   "Help:": "help",
 };
