@@ -14,7 +14,7 @@ const IMAGE = /[wW]rite "?\S*ledger:([12])"? in/;
 const REPEAT = /again|[wW]ait|[rR]epeat/;
 /** Advice that gives up data, only shows something, or has a placeholder. */
 const NOT_FOLLOWED =
-  /=switch|node lost|--(lost|verbose|dry-run|help)|hypercore (apps|check|logs|events|backup list|volume list)\b|\b[A-Z]{3,}\b/;
+  /=switch|node lost|volume acknowledge|--(lost|verbose|dry-run|help)|hypercore (apps|check|logs|events|backup list|volume list)\b|\b[A-Z]{3,}\b/;
 
 /** Returns the advice in the error at the end of `output`, in the order in which to try it. `command` is the rejected command line. */
 export function adviceIn(output: string, command: string): Advice[] {
