@@ -178,8 +178,10 @@ async function watchVersions(world: World): Promise<() => Promise<void>> {
 
 async function setMinCopies(world: World, count: number): Promise<void> {
   const { database } = world;
+  // The spare of the default settings does not count for an explicit minimum.
+  const copies = count === 3 ? "--copies 3 " : "";
   assert(
-    await world.operate(database.primary!, `volume set ${VOLUME} --min-copies ${count}`),
+    await world.operate(database.primary!, `volume set ${VOLUME} ${copies}--min-copies ${count}`),
     "min_copies stays",
   );
   database.minCopies = count;

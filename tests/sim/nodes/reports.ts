@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { checkCode } from "../../../cli/exit.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import type { Machine } from "./machine.ts";
+import { DISK_BYTES } from "./os/disk.ts";
 import { record, seconds } from "./timeline.ts";
 import { CALM_MS, type World } from "./world.ts";
 
@@ -138,7 +139,11 @@ function falseAlarm(
     isHealthy && !copies.includes(`${name} in sync`)
   );
   if (unlisted !== undefined) return `the copy on ${unlisted.name} is in sync`;
-  const canFailOver = database.copies.length > 1 && machines.every(({ isHealthy }) => isHealthy);
+  const able = machines.filter((each) =>
+    database.copies.includes(each) || each.disk.freeBytes > DISK_BYTES / 10
+  );
+  const canFailOver = database.copies.length > 1 && able.length > database.minCopies &&
+    machines.every(({ isHealthy }) => isHealthy);
   if (canFailOver && outcome !== "returns") return "the database can fail over";
 }
 

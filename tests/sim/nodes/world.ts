@@ -101,12 +101,14 @@ export class World {
   /** Deploys the next version of the database. */
   deploy(machine: Machine): Promise<boolean> {
     const { copies, minCopies } = this.options;
+    // Three copies with a minimum of two are what `copies: 2` alone gives. No fault may lower that minimum.
+    const settings = copies === 3 && minCopies === 2 ? { copies: 2 } : { copies, min_copies: minCopies };
     const compose = {
       name: "shop",
       services: {
         db: { image: `db:${++this.#version}`, restart: "always", volumes: ["pg:/data"], ports: ["80"] },
       },
-      volumes: { pg: { "x-hypercore": { copies, min_copies: minCopies, size: `${this.#sizeMib}m` } } },
+      volumes: { pg: { "x-hypercore": { ...settings, size: `${this.#sizeMib}m` } } },
     };
     machine.disk.put("/compose.yaml", JSON.stringify(compose));
     return this.operate(machine, "deploy --yes");
