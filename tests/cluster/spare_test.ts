@@ -97,6 +97,8 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     await cli("down blog");
     await up("blog", { pg: {} });
     assert.match(await cli("apps blog"), /deployed with --min-copies 1/);
+    const tooMany = await up("blog", { pg: {} }, { flags: "--min-copies 3", code: 1 });
+    assert.match(tooMany, /must not exceed the number of copies, 2/);
   });
 
   await step("withdrawing min_copies: 1 makes the minimum a default again", async () => {

@@ -168,6 +168,7 @@ export class SettingsManager {
     const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
       for (const name of volumeNames(request.mounts)) {
+        if (filling !== undefined) groups.join(name, filling);
         const isChanged = changes.has(name);
         const isRecovered = recovered.includes(name);
         await this.#starts.run(name, async () => {

@@ -17,9 +17,23 @@ export interface VolumeGroupsOptions {
 /** Finds the volumes that fail over together. */
 export class VolumeGroups {
   readonly #options: VolumeGroupsOptions;
+  /** For each volume that is being seeded, the other volumes of the workloads that will use it. */
+  readonly #joins = new Map<string, readonly string[]>();
 
   constructor(options: VolumeGroupsOptions) {
     this.#options = options;
+  }
+
+  /**
+   * Makes {@linkcode of} count a volume without workloads to the group of the volumes `joins`, until `signal`
+   * aborts. Its mirrors then go to the nodes of that group.
+   */
+  join(name: string, { joins = [], signal }: { joins?: readonly string[]; signal: AbortSignal }): void {
+    if (signal.aborted) return;
+    this.#joins.set(name, joins);
+    signal.addEventListener("abort", () => this.#joins.get(name) === joins && this.#joins.delete(name), {
+      once: true,
+    });
   }
 
   /** Returns the replicated state of a volume if this node is its primary, otherwise undefined. */
@@ -48,7 +62,7 @@ export class VolumeGroups {
    */
   of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
     const { manager, apps, records, nodeId } = this.#options;
-    const names = this.around([name]);
+    const names = this.around([name, ...this.#joins.get(name) ?? []]);
     const users = [...new Set(names.flatMap((each) => manager.usersOf(each)))].filter(({ spec }) =>
       !spec.job
     );

@@ -20,7 +20,9 @@ const OTHER = "uploads";
 export async function interruptRestores(world: World): Promise<void> {
   const { third } = world.roles();
   const operate = async (line: string) => assert(await world.operate(third, line), `"${line}" fails`);
-  await operate(`spawn web:1 --name files --node ${third.name} --volume ${OTHER}:/data:copies=2,size=16m`);
+  await operate(
+    `spawn web:1 --name files --node ${third.name} --volume ${OTHER}:/data:copies=2,min_copies=1,size=16m`,
+  );
   await world.pass(CALM_MS);
   const keptCopies = () => third.registers.filter(({ name, holder }) => holder !== "" && name.includes("-"));
   // An earlier round may have set an outdated copy aside.

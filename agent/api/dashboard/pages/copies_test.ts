@@ -37,6 +37,8 @@ Deno.test("a mirrored volume is safe only while all its copies are reachable and
   const behind = { copies: [{ node: "n2", state: "catching up", progress: 0.4 }], minCopies: 2 };
   assert.match(describe({ copies, listed: behind }), /n2 catching up \(40 %\) \| Writes wait until 2 copies/);
   assert.match(describe({ copies, listed: { wantedCopies: 3 } }), /warn \| 2 of 3 copies in sync/);
+  const spare = { copies: `${copies}, n2 in sync`, listed: { wantedCopies: 3, hasSpare: true } };
+  assert.match(describe(spare), /good \| 2 copies and a spare in sync/);
 });
 
 Deno.test("a plain volume or a directory has no copy, and says whether it has a backup", () => {

@@ -82,7 +82,7 @@ export function withCopies(
     const count = service.declaredCopies === undefined
       ? Math.max(service.template!.volumeCopies, copies)
       : service.declaredCopies || copies;
-    const minimum = declaredMin || (count === 1 ? 0 : Math.min(minCopies, count || minCopies));
+    const minimum = declaredMin || (count === 1 ? 0 : minCopies);
     const same = earlier.find(({ service: before }) =>
       before!.name === service.name && isSameTemplate(before!, asking(before!.template!))
     );

@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { ServiceReleaseSchema, ServiceSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type Service,
+  ServiceReleaseSchema,
+  ServiceSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { copiesOfVolumes, withCopies } from "./copies.ts";
 
 const volume = (wanted: number, requested = wanted) => ({ wanted, requested });
@@ -42,4 +46,14 @@ Deno.test("a service gets another number of copies only if that can change a vol
   assert.equal(next({ before: 2, volumes: [volume(2)] }), 2);
   assert.equal(next({ before: 2, copies: 1, volumes: [volume(2)] }), 1);
   assert.equal(next({ copies: 1, volumes: [volume(1)] }), 0);
+});
+
+Deno.test("--min-copies applies to services that declare none, and can be withdrawn", () => {
+  const apply = (service: Service, minCopies: number, copies = 2) =>
+    withCopies([service], { copies, minCopies, earlier: [], volumesOf: () => undefined })[0];
+  const declaring = (volumeMinCopies: number) =>
+    create(ServiceSchema, { declaredCopies: 0, template: { volumeMinCopies } });
+  const flagged = apply(declaring(0), 1);
+  const all = [flagged, apply(flagged, 0), apply(declaring(2), 1), apply(declaring(0), 2, 1)];
+  assert.deepEqual(all.map(({ template }) => template!.volumeMinCopies), [1, 0, 2, 0]);
 });

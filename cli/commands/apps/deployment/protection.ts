@@ -50,8 +50,7 @@ export function copiesOf(service: Service, wanted: Protection): number {
 
 /** Returns the `min_copies` that a service requests for its volumes; 0 if it requests none. */
 export function minCopiesOf(service: Service, wanted: Protection): number {
-  const copies = copiesOf(service, wanted);
-  return declaredMinCopies(service) || (copies > 1 ? Math.min(wanted.minCopies ?? 0, copies) : 0);
+  return declaredMinCopies(service) || (copiesOf(service, wanted) > 1 ? wanted.minCopies ?? 0 : 0);
 }
 
 /** Whether a service's data is mirrored or backed up. */
