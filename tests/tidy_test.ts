@@ -15,7 +15,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "agent",
     "proto",
-    "runtime/files/foreign_trees.ts",
+    "runtime/files/resolved_paths.ts",
     "runtime/image/archive.ts",
     "runtime/mirror/requirements.ts",
     "runtime/network/firewall/mod.ts",

@@ -37,7 +37,7 @@ import { CLOSING } from "../../runtime/managed_directories/programs.ts";
 import { requireNoWriters } from "../../runtime/managed_directories/write_block.ts";
 import { ManagedMounts } from "../../runtime/managed_directories/mod.ts";
 
-export { allowCommand, deleteOldDirectory, entryFor, isClusterGrant, PlainCopy, subjectOf };
+export { allowCommand, deleteOldDirectory, entryFor, isClusterGrant, PlainCopy, SourceDisks, subjectOf };
 export type { DeclaredPath, Destination, ManagedDirectory };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, mountAtPrivatePath } from "../../runtime/userns/private_mount.ts";

@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { SourceDisks } from "../../../agent/node/root_access.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
