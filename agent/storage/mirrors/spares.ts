@@ -1,12 +1,15 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
 import { copiesOf, hasImage, isInSyncOn, minCopiesOf } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
 import { COPIES_WITH_SPARE, hasDefaultMinimum, hasSpare } from "../volumes/core/spare.ts";
-import type { MirrorContext } from "./context.ts";
-import type { Fit } from "./copy_nodes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { CopyFiles } from "./copy_files.ts";
+import type { CopyNodes, Fit } from "./copy_nodes.ts";
 import { dropSpare, nextSpareStep, SPARE_HEADROOM, type SpareStep } from "./core/spare_steps.ts";
 import { raiseDefaultMinimum, setSpare } from "./core/steps.ts";
+import type { VolumeGroups } from "./volume_groups.ts";
 
 /**
  * Interval at which the other nodes are asked about their free space for a group's spare, in milliseconds. They
@@ -16,10 +19,16 @@ const ASK_MS = 30_000;
 /** A copy moves to a roomier node if its own node has less than this fraction of the group's data free. */
 const CRAMPED_SHARE = SPARE_HEADROOM / 2;
 
-type SparesOptions = Pick<
-  MirrorContext,
-  "nodeId" | "nodes" | "groups" | "files" | "registers" | "signal" | "log"
->;
+export interface SparesOptions {
+  nodeId: string;
+  nodes: CopyNodes;
+  groups: VolumeGroups;
+  files: Pick<CopyFiles, "get">;
+  registers: Pick<Registers, "records" | "change">;
+  /** Aborts when the agent stops. */
+  signal: AbortSignal;
+  log: Log;
+}
 
 /** A volume, and the disk space in bytes that each of its copies needs. */
 export interface SizedVolume {

@@ -465,7 +465,7 @@ function obstacleOf(
   if (obstacle !== undefined || names.length === 0) return { obstacle };
   const choices = names.map((name) => `the data of volume ${name} is gone; ${adviseOnDiscarded(name)}`);
   const next = workload.request.replica === undefined
-    ? `Then run "hypercore node lost" again`
+    ? "Then repeat this command"
     : "It then starts by itself";
   return { obstacle: `${choices.join("; also, ")}. ${next}`, awaitsData: true };
 }
