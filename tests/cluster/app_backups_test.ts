@@ -180,6 +180,19 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     await until("there is a second moment", async () => (await restorePoints()).length === 2);
   });
 
+  await t.step("no older restore point stands in for one on an unreachable node", async () => {
+    const backupRecords = new BackupRecords(n3.running.records);
+    const [{ id: volume }] = n3.running.volumeRecords.holders(FILES);
+    const newestMs = Number((await restorePoints()).at(-1));
+    await until("the newest time is recorded", () => backupRecords.places(volume)[0].newestAtMs === newestMs);
+    const away = { volume, nodeId: "0".repeat(n3.identity.nodeId.length), nodeName: "n4" };
+    await backupRecords.addPlace({ ...away, newestAtMs: newestMs + 1 });
+    await assert.rejects(
+      apps.restore({ application }).finally(() => backupRecords.removePlace(away)),
+      new RegExp(`"shop": a newer backup, .* is on node "n4", .* --at ${new Date(newestMs).toISOString()}`),
+    );
+  });
+
   await t.step("a restore point is lost with one of its volumes, and no older one stands in", async () => {
     const [{ id }] = n3.running.volumeRecords.holders(FILES);
     for (const { identity } of [n1, n3]) {

@@ -30,6 +30,8 @@ export interface BackupPlace {
   nodeId: string;
   nodeName: string;
   damage?: BackupDamage;
+  /** Time of the newest backup on the node, in milliseconds since the epoch. Absent if unknown. */
+  newestAtMs?: number;
 }
 
 /**
@@ -81,20 +83,24 @@ export class BackupRecords {
     const prefix = volume === undefined ? PLACE_PREFIX : `${PLACE_PREFIX}${volume}@`;
     return this.#records.list(prefix).map(({ key, value }) => {
       const at = key.lastIndexOf("@");
-      const { nodeName, damage } = fromBinary(BackupPlaceSchema, value!);
+      const { nodeName, damage, newestAtMs } = fromBinary(BackupPlaceSchema, value!);
       return {
         volume: key.slice(PLACE_PREFIX.length, at),
         nodeId: key.slice(at + 1),
         nodeName,
         ...damage && { damage },
+        ...newestAtMs > 0n && { newestAtMs: Number(newestAtMs) },
       };
     });
   }
 
-  async addPlace({ volume, nodeId, nodeName }: BackupPlace): Promise<void> {
+  /** Records that a node stores backups of a volume, and the time of its newest one if that is given. */
+  async addPlace({ volume, nodeId, nodeName, newestAtMs }: BackupPlace): Promise<void> {
     const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
-    if (this.#records.get(key) !== undefined) return;
-    await this.#records.put(key, toBinary(BackupPlaceSchema, create(BackupPlaceSchema, { nodeName })));
+    const record = this.#records.get(key);
+    if (record !== undefined && newestAtMs === undefined) return;
+    const place = record ? fromBinary(BackupPlaceSchema, record.value!) : create(BackupPlaceSchema, { nodeName });
+    await this.#records.put(key, toBinary(BackupPlaceSchema, { ...place, newestAtMs: BigInt(newestAtMs ?? 0) }));
   }
 
   /**

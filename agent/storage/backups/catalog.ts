@@ -21,6 +21,11 @@ export function newestBackup(
   );
 }
 
+/** Returns the time of the newest of these backups; zero if there are none. */
+export function newestTimeOf(backups: readonly Pick<Backup, "atMs">[]): number {
+  return Math.max(0, ...backups.map(({ atMs }) => Number(atMs)));
+}
+
 /**
  * Returns the index of the backup to restore for a time, or of the last backup for Infinity. Returns -1 if
  * all backups are newer. Of the backups that are old enough, picks the one closest in time rather than the

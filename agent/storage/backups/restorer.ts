@@ -9,6 +9,7 @@ import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_
 import type { OffsiteBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { type ReadableSnapshot, type Restic, ResticError } from "./restic.ts";
+import { newerBackupProblem, unreachableBackups } from "./unreachable_backups.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 import { wantsImage } from "../volumes/core/mirroring.ts";
 
@@ -87,7 +88,8 @@ export class Restorer {
 
   /**
    * Finds the backup of a volume. Returns the backup's time, and a function that writes its data. Throws
-   * `not-found` if there is no backup, and `precondition` if it is damaged.
+   * `not-found` if there is no backup, `precondition` if it is damaged, and `unavailable` if only an
+   * unreachable node has it.
    */
   async open(
     volume: BackedUpVolume,
@@ -100,6 +102,7 @@ export class Restorer {
         volume,
         {
           atMs,
+          isExact,
           signal,
         },
       );
@@ -163,7 +166,7 @@ export class Restorer {
     };
   }
 
-  async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
+  async #find({ id, name }: BackedUpVolume, { atMs = Infinity, isExact, signal }: Omit<RestoreOptions, "newName">) {
     const { repositories, backupRecords } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("not-found", `Cannot find a backup of volume "${name}": ${reason}`);
@@ -175,7 +178,12 @@ export class Restorer {
       ...lost.map((backup) => ({ place, backup, isLost: true })),
     ]).sort((a, b) => Number(b.backup.atMs - a.backup.atMs) || Number(a.isLost) - Number(b.isLost));
     const found = stored.find(({ backup }) => backup.atMs <= atMs);
-    if (found !== undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
+    if (found !== undefined) {
+      const unreachable = isExact ? [] : unreachableBackups(backupRecords.places(id), catalogs);
+      const problem = newerBackupProblem(unreachable, { chosenMs: Number(found.backup.atMs), wantedMs: atMs });
+      if (problem === undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
+      throw new RuntimeError("unavailable", `Cannot choose a backup of volume "${name}": ${problem}`);
+    }
     if (stored.length > 0) {
       const oldest = new Date(Number(stored.at(-1)!.backup.atMs)).toISOString();
       throw refuse(`all its backups are newer than that time; the oldest is from ${oldest}`);

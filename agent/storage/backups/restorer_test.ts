@@ -6,13 +6,13 @@ import { Restorer, type RestorerOptions } from "./restorer.ts";
 
 const { signal } = new AbortController();
 
-/** Returns a restorer that reaches backups of these times. */
-function restorerOf(times: readonly number[], lost: readonly number[] = []): Restorer {
+/** Returns a restorer that reaches backups of these times. The newest backup on the unreachable n3 is of `awayMs`. */
+function restorerOf(times: readonly number[], lost: readonly number[] = [], awayMs?: number): Restorer {
   const backupAt = (atMs: number) => ({ atMs: BigInt(atMs) });
   const catalog = { backups: times.map(backupAt), lost: lost.map(backupAt) };
   return new Restorer(fake<RestorerOptions>({
     repositories: { catalogs: () => Promise.resolve([{ place: {}, catalog }]) },
-    backupRecords: { key: () => ({}) },
+    backupRecords: { key: () => ({}), places: () => [{ nodeId: "n3", nodeName: "n3", newestAtMs: awayMs }] },
     repositoryNodes: { files: () => ({}) },
     restic: { async require() {}, sizeOf: () => Promise.resolve(0) },
   }));
@@ -49,4 +49,14 @@ Deno.test("no older backup stands in for a chosen one that is gone or damaged", 
   assert.equal((await open({ atMs: 20, isExact: true })).atMs, 20);
   await assert.rejects(open({ atMs: 30, isExact: true }), /"pg": that backup no longer exists/);
   await assert.rejects(open({ atMs: 50 }), /its backup of \S+040Z is damaged/);
+});
+
+Deno.test("no older backup stands in for a newer one on an unreachable node", async () => {
+  const open = (awayMs: number, atMs?: number) =>
+    restorerOf([10, 20], [], awayMs).open({ id: "1", name: "pg" }, { atMs, signal });
+  for (const atMs of [undefined, 30]) {
+    await assert.rejects(open(30, atMs), /of \S+030Z, is on node "n3", which cannot be reached.* --at \S+020Z$/);
+  }
+  assert.equal((await open(30, 20)).atMs, 20);
+  assert.equal((await open(20)).atMs, 20);
 });

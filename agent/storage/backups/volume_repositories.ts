@@ -14,7 +14,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { BackupPlan } from "../../spec/backup_plan.ts";
 import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import type { BackedUpVolume, BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
-import { hasMoreBackups, includesAll, newestBackup, wouldLoseBackups } from "./catalog.ts";
+import { hasMoreBackups, includesAll, newestBackup, newestTimeOf, wouldLoseBackups } from "./catalog.ts";
 import type { VolumeBackup } from "./consistent_backup.ts";
 import { PRUNE_MS, REPLACE_PLACE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
@@ -201,7 +201,7 @@ export class VolumeRepositories {
       isManual,
     });
     open.catalog = await repositoryNodes.change(first.nodeId, { repository, added, context }, { signal });
-    await backupRecords.addPlace(first);
+    await backupRecords.addPlace({ ...first, newestAtMs: atMs });
   }
 
   /**
@@ -232,7 +232,7 @@ export class VolumeRepositories {
         );
       }
       await this.#mirror(place.nodeId, { repository, from: first.nodeId }, signal);
-      await backupRecords.addPlace(place);
+      await backupRecords.addPlace({ ...place, newestAtMs: newestTimeOf(catalog.backups) });
     }
     for (const nodeId of open.surplus) {
       const old = await catalogOn(nodeId);
@@ -272,6 +272,8 @@ export class VolumeRepositories {
     const moved = await backupsOn(from);
     if (moved.length === 0) return await this.remove(place, repository);
     const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
+    const recordedTimeOn = (id: string) =>
+      backupRecords.places(volume).find(({ nodeId }) => nodeId === id)?.newestAtMs ?? 0;
     // Choose a new node for the backups. Prefer nodes that have no backups of this volume yet, so that the
     // move does not reduce the number of nodes that store them.
     const others = core.lockManagers(`backup/${repository}`, CONSIDERED).filter((id) =>
@@ -297,7 +299,9 @@ export class VolumeRepositories {
         reasons.push(`${nodeName}: ${reasonOf(error)}`);
         continue;
       }
-      await backupRecords.addPlace({ volume, nodeId, nodeName });
+      // A node that had backups of the volume may also have newer ones, whose time is recorded already.
+      const newestAtMs = Math.max(newestTimeOf(moved), recordedTimeOn(nodeId));
+      await backupRecords.addPlace({ volume, nodeId, nodeName, newestAtMs });
       return await this.remove(place, repository);
     }
     throw new RuntimeError(

@@ -11,6 +11,7 @@ import {
   type RestoredInPlace,
   UndecidedRestore,
 } from "../../../storage/backups/in_place_restores.ts";
+import { newerBackupProblem } from "../../../storage/backups/unreachable_backups.ts";
 import { checkVolumeRole } from "../../../storage/volumes/managed_directory_access.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
@@ -170,7 +171,7 @@ export class AppRestores {
   }
 
   async #choose({ application, action, atMs = Infinity, isOffsite, signal }: Run) {
-    const { restorePoints, unreachable } = await this.#options.restorePoints.list(application, {
+    const { restorePoints, unreachable, newer } = await this.#options.restorePoints.list(application, {
       isOffsite,
       signal,
     });
@@ -184,6 +185,8 @@ export class AppRestores {
       const reason = noRestorePoint(application, { oldest: restorePoints.at(0), isOffsite });
       throw refusal(action, "not-found", reason + otherWay);
     }
+    const problem = newerBackupProblem(newer, { chosenMs: restorePoint.atMs, wantedMs: atMs });
+    if (problem !== undefined) throw refusal(action, "unavailable", problem + otherWay);
     if (restorePoint.isLost) {
       const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
         `use --at to choose another one from "hypercore backup list ${application}"`;

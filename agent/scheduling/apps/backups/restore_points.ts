@@ -5,6 +5,7 @@ import { adviseNodeLost } from "../../../spec/advice.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { offsiteRestorePoints, restorePointsOf } from "../../../storage/backups/catalog.ts";
 import type { OffsiteBackups } from "../../../storage/backups/restorer.ts";
+import { type UnreachableBackup, unreachableBackups } from "../../../storage/backups/unreachable_backups.ts";
 import type { VolumeRepositories } from "../../../storage/backups/volume_repositories.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../../workloads/manager.ts";
@@ -57,6 +58,8 @@ export interface ListedRestorePoints {
   restorePoints: AppRestorePoint[];
   /** A message for each volume whose backups are all unreachable. */
   unreachable: string[];
+  /** The volumes' backups that are newer than their reachable ones. */
+  newer: UnreachableBackup[];
 }
 
 /**
@@ -133,7 +136,7 @@ export class RestorePoints {
       hasImages: volumes.some(({ hasImages }) => hasImages),
       readContexts: () => offsite.readContexts(id, signal),
     }));
-    return { restorePoints, unreachable: [] };
+    return { restorePoints, unreachable: [], newer: [] };
   }
 
   async #onNodes(application: string, signal: AbortSignal): Promise<ListedRestorePoints> {
@@ -147,7 +150,7 @@ export class RestorePoints {
       state,
       isOwned,
       isRequired: requiredIds.includes(id),
-      backups: await this.#backupsOf(id, { application, signal }),
+      ...await this.#backupsOf(id, { application, signal }),
     })));
     const intact = new Map(
       restorePointsOf(
@@ -184,13 +187,14 @@ export class RestorePoints {
     const unreachable = needed.filter(({ backups }) => backups.length === 0).flatMap((each) =>
       this.#unreachable(each)
     );
-    return { restorePoints, unreachable: unreachable.sort() };
+    return { restorePoints, unreachable: unreachable.sort(), newer: needed.flatMap(({ newer }) => newer) };
   }
 
-  /** Returns the backups of a volume on all reachable nodes. */
+  /** Returns the backups of a volume on all reachable nodes, and the newer ones on unreachable nodes. */
   async #backupsOf(id: string, { application, signal }: { application: string; signal: AbortSignal }) {
-    const catalogs = await this.#options.repositories.catalogs(id, signal);
-    return catalogs.flatMap(({ place, catalog }) =>
+    const { repositories, backupRecords } = this.#options;
+    const catalogs = await repositories.catalogs(id, signal);
+    const backups = catalogs.flatMap(({ place, catalog }) =>
       [...catalog.backups, ...catalog.lost].map((backup) => {
         const context: BackupContext | undefined = catalog.contexts[backup.context];
         return {
@@ -204,6 +208,7 @@ export class RestorePoints {
         };
       })
     );
+    return { backups, newer: unreachableBackups(backupRecords.places(id), catalogs) };
   }
 
   /**
