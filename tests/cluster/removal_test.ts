@@ -88,9 +88,11 @@ Deno.test("a removal brings no old state back, and reports only what is true", a
     }
     await untilRecordsAgree(nodes);
     const heal = isolate(n3, [n1, n2]);
-    const results = await Promise.all(
-      ["whole", "part/web"].map((name) => runCli(["down", name, "--api", api])),
-    );
+    const down = (name: string) => runCli(["down", name, "--api", api]);
+    const downAgain = () => runCli(["-p", "whole", "down", "--api", api]);
+    const results = await Promise.all(["whole", "part/web"].map(down));
+    await untilRecordsAgree([n1, n2]);
+    results.push(...await Promise.all([downAgain(), down("part/web")]));
     for (const { code, err } of results) {
       assert.equal(code, 1, err);
       assert.match(err, /node "n3" is unreachable, so "web" may still be running there/);
@@ -104,5 +106,6 @@ Deno.test("a removal brings no old state back, and reports only what is true", a
     );
     heal();
     await until("n3 has stopped the replicas", async () => (await n3.engine.list()).length === 0);
+    await until("a repeated down succeeds", async () => (await downAgain()).code === 0);
   });
 });

@@ -62,7 +62,7 @@ const OPERATE = words(`
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders AppService/ListBuilds
-  AppService/GetTranslatedRoutes
+  AppService/GetTranslatedRoutes AppService/ConfirmRemoval
   AppService/BeginCopy AppService/CancelCopy
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore

@@ -20,7 +20,12 @@ import type { AppStates } from "./app_states.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
-import { withConfirmedStops } from "./changes/confirmed_stops.ts";
+import {
+  confirmRemoval,
+  serviceOf,
+  type StopSources,
+  withConfirmedStops,
+} from "./changes/confirmed_stops.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import { changeSources, type SourceChangesOptions } from "./home_node/source_changes.ts";
@@ -71,7 +76,7 @@ export interface AppServiceOptions {
   dataImages: Pick<DataImages, "of">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
-  core: Pick<ClusterCore, "nodes" | "list" | "replicas" | "reads" | "unreachable">;
+  core: Pick<ClusterCore, "nodes" | "list" | "replicas"> & StopSources["core"];
   store: AppStore;
   rollouts: RolloutSources;
   replicaStops: ReplicaStops;
@@ -89,6 +94,9 @@ export interface AppServiceOptions {
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
   const { changes, adoption, states, homes, backups, rollouts, replicaStops, jobs } = options;
+  const replicasOf = (
+    name: string,
+  ) => [...options.core.replicas(name), ...options.core.removedReplicas(name)];
   const confirm = (
     messages: AsyncIterable<RolloutMessage>,
     replicas: ListedInstance[],
@@ -232,8 +240,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async *scale({ application, replicas, allowsSharedWrites }, context) {
       if (application === "") throw missing("scale", "application");
       if (Object.keys(replicas).length === 0) throw missing("scale", "replicas");
-      const removed = options.core.replicas(application)
-        .filter(({ workload }) => replicas[workload.sourceRequest!.replica!.service] === 0);
+      const removed = replicasOf(application).filter((replica) => replicas[serviceOf(replica)] === 0);
       const change = await changes.scale(application, replicas, {
         ...optionsOf(context),
         allowsSharedWrites,
@@ -276,7 +283,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     },
     async *remove({ application, removeVolumes: removesVolumes, onlyIfWithheld }, context) {
       // The undo of a migration does not wait for a dead node, because the site is down until it has finished.
-      const replicas = onlyIfWithheld ? [] : options.core.replicas(application);
+      const replicas = onlyIfWithheld ? [] : replicasOf(application);
       const removal = await changes.remove(application, {
         ...optionsOf(context),
         removesVolumes,
@@ -285,6 +292,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       await jobs.removeAll(application, optionsOf(context));
       const messages = followRemoval(application, removal, { sources: rollouts, signal: context.signal });
       yield* confirm(messages, replicas, context);
+    },
+    async confirmRemoval(request, { signal }) {
+      await confirmRemoval(request, { core: options.core, states: rollouts.states, signal });
+      return {};
     },
     listBuilds({ application }, context) {
       const deployed = rollouts.store.releases(application).map(({ service }) => service!);

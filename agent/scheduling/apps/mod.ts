@@ -12,6 +12,7 @@ import {
   ApplicationSchema,
   AppService,
   AwaitCopiesRequestSchema,
+  ConfirmRemovalRequestSchema,
   ContentSchema,
   DependencySchema,
   DeployRequestSchema,
@@ -452,6 +453,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       listServiceImages: { role: "admin" },
       listBuilds: { role: "operate", scope: "request" },
       awaitCopies: { role: "operate", scope: "request" },
+      confirmRemoval: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
       restart: CHANGE,
@@ -512,6 +514,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(GetFoldersRequestSchema, { application: ownApplication }),
       rules(GetTranslatedRoutesRequestSchema, { application: ownApplication }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
+      rules(ConfirmRemovalRequestSchema, { application: ownApplication, services: "free" }),
       rules(RollbackRequestSchema, {
         application: ({ application }, scope) => scope.requireDefinable(application),
         revision: "free",

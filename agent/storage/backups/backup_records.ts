@@ -99,8 +99,13 @@ export class BackupRecords {
     const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
     const record = this.#records.get(key);
     if (record !== undefined && newestAtMs === undefined) return;
-    const place = record ? fromBinary(BackupPlaceSchema, record.value!) : create(BackupPlaceSchema, { nodeName });
-    await this.#records.put(key, toBinary(BackupPlaceSchema, { ...place, newestAtMs: BigInt(newestAtMs ?? 0) }));
+    const place = record
+      ? fromBinary(BackupPlaceSchema, record.value!)
+      : create(BackupPlaceSchema, { nodeName });
+    await this.#records.put(
+      key,
+      toBinary(BackupPlaceSchema, { ...place, newestAtMs: BigInt(newestAtMs ?? 0) }),
+    );
   }
 
   /**

@@ -166,7 +166,10 @@ export class Restorer {
     };
   }
 
-  async #find({ id, name }: BackedUpVolume, { atMs = Infinity, isExact, signal }: Omit<RestoreOptions, "newName">) {
+  async #find(
+    { id, name }: BackedUpVolume,
+    { atMs = Infinity, isExact, signal }: Omit<RestoreOptions, "newName">,
+  ) {
     const { repositories, backupRecords } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("not-found", `Cannot find a backup of volume "${name}": ${reason}`);
@@ -180,7 +183,10 @@ export class Restorer {
     const found = stored.find(({ backup }) => backup.atMs <= atMs);
     if (found !== undefined) {
       const unreachable = isExact ? [] : unreachableBackups(backupRecords.places(id), catalogs);
-      const problem = newerBackupProblem(unreachable, { chosenMs: Number(found.backup.atMs), wantedMs: atMs });
+      const problem = newerBackupProblem(unreachable, {
+        chosenMs: Number(found.backup.atMs),
+        wantedMs: atMs,
+      });
       if (problem === undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
       throw new RuntimeError("unavailable", `Cannot choose a backup of volume "${name}": ${problem}`);
     }

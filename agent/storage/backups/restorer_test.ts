@@ -55,7 +55,10 @@ Deno.test("no older backup stands in for a newer one on an unreachable node", as
   const open = (awayMs: number, atMs?: number) =>
     restorerOf([10, 20], [], awayMs).open({ id: "1", name: "pg" }, { atMs, signal });
   for (const atMs of [undefined, 30]) {
-    await assert.rejects(open(30, atMs), /of \S+030Z, is on node "n3", which cannot be reached.* --at \S+020Z$/);
+    await assert.rejects(
+      open(30, atMs),
+      /of \S+030Z, is on node "n3", which cannot be reached.* --at \S+020Z$/,
+    );
   }
   assert.equal((await open(30, 20)).atMs, 20);
   assert.equal((await open(20)).atMs, 20);

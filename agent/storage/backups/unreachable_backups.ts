@@ -36,5 +36,7 @@ export function newerBackupProblem(
   const newer = unreachable.find(({ atMs }) => chosenMs < atMs && atMs <= wantedMs);
   if (newer === undefined) return undefined;
   return `a newer backup, of ${new Date(newer.atMs).toISOString()}, is on node "${newer.nodeName}", ` +
-    `which cannot be reached; bring it back, or accept the older backup with --at ${new Date(chosenMs).toISOString()}`;
+    `which cannot be reached; bring it back, or accept the older backup with --at ${
+      new Date(chosenMs).toISOString()
+    }`;
 }

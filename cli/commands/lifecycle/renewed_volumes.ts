@@ -30,6 +30,14 @@ export async function volumesToRenew(
   return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));
 }
 
+/** Reports whether the selected services, or the whole application, are no longer deployed. */
+export async function isRemoved({ application, services }: Selection, { api }: Command): Promise<boolean> {
+  const state = await findApplication(api, application);
+  if (state === undefined) return true;
+  return services.length > 0 &&
+    !state.services.some(({ name, replicas }) => replicas > 0 && services.includes(name));
+}
+
 /**
  * Renames anonymous volumes, so that their services get fresh ones at the next start, and prints the new
  * names. Tries each volume, and then throws {@linkcode CommandError} if one still has its old content.
@@ -48,7 +56,8 @@ export async function renewVolumes(names: readonly string[], { api, io }: Comman
     } catch (error) {
       problems.push(
         `${reasonOf(error)}. Its service is removed, but would start again with the old content; ` +
-          `"hypercore volume remove ${name}" deletes that content`,
+          `to renew the volume, save what you need with "hypercore volume export ${name}", ` +
+          `and then delete it for good with "hypercore volume remove ${name}"`,
       );
     }
   }

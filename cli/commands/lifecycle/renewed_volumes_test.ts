@@ -24,3 +24,23 @@ Deno.test("down fails if an anonymous volume keeps its old content", async () =>
   assert.match(err, /volume shop\.web\.\.here is filled from the image/);
   assert.match(err, /Cannot renew the anonymous volume "shop\.web\.\.away".*volume remove shop\.web\.\.away/);
 });
+
+Deno.test("a down that fails renews the anonymous volumes only if the removal is stored", async () => {
+  for (const isStored of [true, false]) {
+    const services = [{ name: "web", replicas: 1, renewedVolumes: ["shop.web..cache"] }];
+    let applications = [{ name: "shop", services }];
+    await using api = await serveFakeApi({
+      apps: {
+        list: () => ({ applications }),
+        async *remove() {
+          if (isStored) applications = [];
+          const value = { problem: 'node "n3" is unreachable' };
+          yield await Promise.resolve({ event: { case: "outcome" as const, value } });
+        },
+      },
+      volumes: { setAside: ({ name }) => ({ keptAs: `${name}-previous` }) },
+    });
+    const { code, err } = await runCli(["down", "shop/", "--api", api.address]);
+    assert.deepEqual([code, err.includes("is filled from the image")], [1, isStored], err);
+  }
+});

@@ -10,10 +10,11 @@ import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
 import { mayHaveDockerBlock, removeUnneededDockerBlock } from "../migration/docker/docker_block.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
+import { confirmEarlierRemoval } from "./earlier_removal.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
-import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
+import { isRemoved, renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
 import { deleteProjectVolumes } from "./service_volumes.ts";
-import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
+import { findTargets, perform, type Selection, type TargetOptions, type Targets } from "./targets.ts";
 
 /**
  * Runs `hypercore stop`. Services and replicas are only stopped, and keep their data. Standalone workloads
@@ -62,6 +63,7 @@ export async function down(
     if (part.isExact) return await remove([`${name}/`], options, io);
     return await removePart(application, { ...part, api, options, io });
   }
+  await confirmEarlierRemoval({ application: name, services: [] }, api);
   if (options.volumes) await deleteProjectVolumes(name, { api, options, io });
   await removeUnneededDockerBlock(name, { options, api, io });
   await io.err(`note: there is no application "${name}"\n`);
@@ -89,6 +91,7 @@ async function removePart(
     await Array.fromAsync(stops).catch(api.failure(`Cannot stop "${application}"`));
   }
   const selections = staying.length > 0 && own.length === 0 ? [] : [{ application, services }];
+  if (selections.length === 0) await confirmEarlierRemoval({ application, services }, api);
   const code = await removeTargets({
     ...command,
     selections,
@@ -150,10 +153,11 @@ export async function removeTargets(
   { renewsVolumes = !targets.options.volumes } = {},
 ): Promise<number> {
   const { options } = targets;
-  const renewed: string[] = [];
+  const renewals = new Map<Selection, string[]>();
   for (const selection of renewsVolumes ? targets.selections : []) {
-    renewed.push(...await volumesToRenew(selection, targets));
+    renewals.set(selection, await volumesToRenew(selection, targets));
   }
+  const renewed = [...renewals.values()].flat();
   const apps = targets.api.client(AppService);
   const removal = perform(targets, {
     done: "Removed",
@@ -179,8 +183,14 @@ export async function removeTargets(
   });
   // Ask Docker during the removal, because that starts several processes.
   const [code, blocked] = await allDone([removal, blockedInDocker(targets)]);
-  if (code === exitCode.ok) await renewVolumes(renewed, targets);
   for (const application of blocked) await removeUnneededDockerBlock(application, targets);
+  // A removal that failed because of an unreachable node is stored all the same, and no later command knows
+  // its volumes.
+  const due: string[] = [];
+  for (const [selection, names] of renewals) {
+    if (names.length > 0 && (code === exitCode.ok || await isRemoved(selection, targets))) due.push(...names);
+  }
+  await renewVolumes(due, targets);
   return code;
 }
 

@@ -6,6 +6,7 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { followRollout, type Rollout } from "../apps/rollout/rollout.ts";
 import { resolveNames } from "../project.ts";
+import { confirmEarlierRemoval } from "./earlier_removal.ts";
 import { projectPart } from "./project_part.ts";
 import { printDone } from "../../output/done.ts";
 
@@ -91,6 +92,9 @@ async function deployedParts(
   const subject = `"${service ?? application}"`;
   if (verb === "start") {
     throw new CommandError(`Cannot start ${subject}: it has no container; "hypercore up" creates it`);
+  }
+  if (verb === "remove") {
+    await confirmEarlierRemoval({ application, services: service ? [service] : [] }, api);
   }
   await io.err(`note: ${subject} has no container\n`);
   return [];

@@ -488,6 +488,11 @@ export class ClusterCore {
     return this.#context.replicas.of(application).flatMap((id) => this.#reads.instances(id).slice(0, 1));
   }
 
+  /** Returns the removed replicas of an application that another node has not yet reported as gone. */
+  removedReplicas(application: string): ListedInstance[] {
+    return this.#reads.removedReplicas(application);
+  }
+
   /** Finds a workload by id, name or id prefix, in this order. */
   find(idOrPrefixOrName: string): Found {
     return this.#reads.find(idOrPrefixOrName);

@@ -97,6 +97,25 @@ export class Reads {
     return this.#context.table.get(nodeId)?.state?.workloads.values().map(({ state }) => state).toArray();
   }
 
+  /**
+   * Returns the replicas of an application that have a tombstone, but are still in the last known state of
+   * another node, or in the stored requests of a node whose state is unknown. Leaves out an instance that a
+   * failover had replaced before the workload was stopped.
+   */
+  removedReplicas(application: string): ListedInstance[] {
+    const { table, absent, requests, tombstones } = this.#context;
+    const isRemoved = ({ id, generation, sourceRequest }: WorkloadState) => {
+      const tombstone = sourceRequest?.replica?.application === application && tombstones.get(id)?.tombstone;
+      return tombstone ? tombstone.generation <= generation : false;
+    };
+    return [...new Set([...table.nodes.keys(), ...requests.nodeIds()])].flatMap((nodeId) => {
+      const known: ReadonlyMap<string, { state: WorkloadState }> | undefined =
+        table.get(nodeId)?.state?.workloads ?? absent.get(nodeId)?.instances;
+      return Array.from(known?.values() ?? [], ({ state }) => state).filter(isRemoved)
+        .map((state) => this.#listed(nodeId, state));
+    });
+  }
+
   /** Returns all nodes, with the local node first. */
   nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
     const { instances, table, own } = this.#context;

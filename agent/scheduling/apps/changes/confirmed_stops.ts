@@ -11,6 +11,7 @@ import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../../cluster/state/mod.ts";
+import { refusal } from "../check_application.ts";
 import type { RolloutMessage } from "../rollout_stream.ts";
 
 /** How long a live node may take to begin stopping a replica that has a tombstone, in milliseconds. */
@@ -18,7 +19,7 @@ const TOMBSTONE_MS = 5_000;
 const POLL_MS = 200;
 
 export interface StopSources {
-  core: Pick<ClusterCore, "reads" | "unreachable">;
+  core: Pick<ClusterCore, "reads" | "unreachable" | "isMember" | "removedReplicas">;
   states: Pick<Cluster["states"], "catchUp">;
   signal: AbortSignal;
 }
@@ -41,16 +42,35 @@ export async function* withConfirmedStops(
   }
 }
 
+/**
+ * Throws `unavailable` if a replica that an earlier command has removed may still run. An empty list of
+ * `services` means all services.
+ */
+export async function confirmRemoval(
+  { application, services }: { application: string; services: readonly string[] },
+  sources: StopSources,
+): Promise<void> {
+  const replicas = sources.core.removedReplicas(application)
+    .filter((replica) => services.length === 0 || services.includes(serviceOf(replica)));
+  const left = await unconfirmed(replicas, sources);
+  if (left.length > 0) throw refusal(`remove "${application}"`, "unavailable", problemOf(left));
+}
+
 /** Waits for the replicas to stop. Returns those whose nodes still report them as running. */
 async function unconfirmed(
   replicas: readonly ListedInstance[],
   { core, states, signal }: StopSources,
 ): Promise<ListedInstance[]> {
-  const reported = ({ nodeId, workload }: ListedInstance) =>
-    core.reads.reportedWorkloads(nodeId)?.find(({ id }) => id === workload.id);
+  const reported = ({ nodeId, workload }: ListedInstance) => {
+    // This agent has no state of a node that failed before the agent started.
+    const presumed = core.unreachable([nodeId]).length > 0 ? [workload] : [];
+    return (core.reads.reportedWorkloads(nodeId) ?? presumed).find(({ id }) => id === workload.id);
+  };
+  const isLost = ({ nodeId }: ListedInstance) =>
+    core.unreachable([nodeId]).length > 0 && !core.isMember(nodeId);
   const endMs = performance.now() + TOMBSTONE_MS;
   for (let isFirst = true;; isFirst = false) {
-    const left = replicas.filter((replica) => mayRun(reported(replica)));
+    const left = replicas.filter((replica) => mayRun(reported(replica)) && !isLost(replica));
     const live = left.filter(({ nodeId }) => core.unreachable([nodeId]).length === 0);
     const isStopping = live.some((replica) => reported(replica)?.status === "stopping");
     if (live.length === 0 || (!isStopping && performance.now() >= endMs)) return left;
@@ -63,9 +83,14 @@ function mayRun(state: WorkloadState | undefined): boolean {
   return state !== undefined && !hasEnded(state) && state.status !== "stopped";
 }
 
+/** Returns the name of the service to which a replica belongs. */
+export function serviceOf({ workload }: ListedInstance): string {
+  return workload.sourceRequest!.replica!.service;
+}
+
 function problemOf(left: readonly ListedInstance[]): string {
   const nodes = new Set(left.map(({ nodeName }) => `"${nodeName}"`));
-  const services = someOf(left.map(({ workload }) => `"${workload.sourceRequest!.replica!.service}"`));
+  const services = someOf(left.map((replica) => `"${serviceOf(replica)}"`));
   const subject = nodes.size === 1 ? `node ${someOf(nodes)} is` : `the nodes ${someOf(nodes)} are`;
   return `${subject} unreachable, so ${services} may still be running there. ` +
     'The removal is stored, and a node completes it as soon as it is back; see "hypercore nodes"';
