@@ -23,7 +23,11 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     return (out + err).replace(/\s+/g, " ");
   };
   /** Deploys a database on the holder, with a volume for each entry of `settings`. */
-  const up = (name: string, settings: Record<string, object>, { flags = "", code = 0 } = {}) => {
+  const up = (
+    name: string,
+    settings: Record<string, object>,
+    { flags = "", code = 0, isShared = false } = {},
+  ) => {
     const file = `${holder.dataDir}/${name}.yaml`;
     const db = {
       image: "db:1",
@@ -34,7 +38,11 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     const volumes = Object.entries(settings).map(([volume, each]) => [volume, { "x-hypercore": each }]);
     Deno.writeTextFileSync(
       file,
-      JSON.stringify({ name, services: { db }, volumes: Object.fromEntries(volumes) }),
+      JSON.stringify({
+        name,
+        services: { db, ...isShared && { worker: db } },
+        volumes: Object.fromEntries(volumes),
+      }),
     );
     return cli(`up --yes -f ${file} ${flags}`.trim(), code);
   };
@@ -43,14 +51,20 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
   const numbers = (name: string) => [register(name)?.mirroring?.wanted, minCopiesOf(register(name))];
   const ids = (name: string) => core.replicas(name).map(({ workload }) => workload.id);
 
-  await step("the minimum is in force before a container is created", async () => {
+  /** Runs a command, and returns a volume's numbers at the creation of each container. */
+  const atCreation = async (name: string, command: () => Promise<unknown>) => {
     const { engine } = holder, { create } = engine, seen: unknown[] = [];
     engine.create = (...args) => {
-      seen.push(numbers("notes"));
+      seen.push(numbers(name));
       return create.apply(engine, args);
     };
-    await cli(`spawn db:1 --name notes --node ${holder.name} --volume notes:/data:copies=2`)
-      .finally(() => engine.create = create);
+    await command().finally(() => engine.create = create);
+    return seen;
+  };
+
+  await step("the minimum is in force before a container is created", async () => {
+    const spawn = `spawn db:1 --name notes --node ${holder.name} --volume notes:/data:copies=2`;
+    const seen = await atCreation("notes", () => cli(spawn));
     assert.deepEqual([seen, numbers(VOLUME)], [[[3, 2]], [3, 2]]);
     assert.match(
       await cli("volume list"),
@@ -77,6 +91,14 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     assert.deepEqual([seen[0], numbers("wiki_pg")], [before, [3, 2]]);
     assert.match(plan, /volume wiki_pg will be stored on n1, n2, n3 \(2 copies and a spare\); each write/);
     await cli("down --volumes wiki");
+  });
+
+  await step("so does a small volume that two services share", async () => {
+    await up("mail", { queue: {} }, { isShared: true });
+    Deno.mkdirSync(`${holder.dataDir}/volumes/mail_queue/data`, { recursive: true });
+    const mirror = () => up("mail", { queue: { copies: 2 } }, { isShared: true });
+    assert.deepEqual(await atCreation("mail_queue", mirror), [[3, 2], [3, 2]]);
+    await cli("down --volumes mail");
   });
 
   shop.blocksOf(voter).lacking = "no room";

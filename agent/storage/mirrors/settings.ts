@@ -127,7 +127,11 @@ export class SettingsManager {
     const { groups, manager } = this.#context;
     const names = groups.around(volumeNames(request.mounts));
     for (const name of names) await this.#held.find(name)?.conversions.idle(signal);
-    if (await this.#areSmall(names, signal)) return;
+    // A starting workload converts only a volume that it has to itself. So a shared volume must be converted
+    // now, however small it is, if the new workloads' writes need a mirror.
+    const needsMirrors = request.copies > 1 && request.minCopies !== 1;
+    const isShared = names.some((name) => manager.usersOf(name).length > 1);
+    if (!(needsMirrors && isShared) && await this.#areSmall(names, signal)) return;
     const { changes, minimums } = await this.#changesFor(request);
     const wereServing = names.flatMap((name) => manager.usersOf(name))
       .every(({ phase, health }) => phase !== "backing-off" && health?.status !== "unhealthy");

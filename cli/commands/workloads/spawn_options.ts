@@ -545,7 +545,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       collected(
         "-v, --volume <name:path[:ro]>",
-        "mount a persistent volume; append :copies=2 to mirror it on two nodes",
+        "mount a persistent volume; append :copies=2 to mirror it on other nodes",
         parseVolume,
       ),
     )
