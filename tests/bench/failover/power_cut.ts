@@ -16,6 +16,14 @@ const POLL_MS = 250;
 /** Longest wait for one step, in milliseconds. */
 const PATIENCE_MS = 3_600_000;
 
+/** Unmounts the volumes in the directory `$0`, and evicts their copies from the page cache, as a reboot does. */
+const FORGET_VOLUMES = /* sh */ `findmnt --raw --noheadings --output TARGET | grep "^$0/" |
+  xargs --no-run-if-empty --max-args=1 umount --lazy
+for image in "$0"/.mirrors/*; do
+  sync --data "$image"
+  dd if="$image" iflag=nocache count=0
+done`;
+
 /** Seconds by their titles. */
 type Times = Record<string, number>;
 
@@ -75,11 +83,8 @@ async function cutPower({ agents }: LiveCluster): Promise<Times> {
   const [via] = agents;
   await Promise.all(agents.map((agent) => agent.killMachine()));
   for (const agent of agents) {
+    await agent.host.run("sh", "-c", FORGET_VOLUMES, `${agent.dataDir}/volumes`);
     await agent.loseState();
-    // A machine that boots has to read its copy from the disk.
-    const evict =
-      'for image in "$1"/volumes/.mirrors/*; do sync "$image"; dd if="$image" iflag=nocache count=0; done';
-    await agent.host.run("sh", "-c", evict, "evict", agent.dataDir);
   }
   const bootMs = performance.now();
   const elapsed = () => (performance.now() - bootMs) / 1_000;
