@@ -256,7 +256,8 @@ async function createAndRoute(
     context.background("cannot remove a workload whose spawn failed", id, () => {
       return stopWorkload(context, workload, { graceMs: 0 });
     });
-    throw error;
+    if (!(error instanceof RuntimeError) || record.takenFrom !== undefined) throw error;
+    throw new RuntimeError(error.code, error.message, { cause: error, tag: "failed-after-start" });
   }
 }
 

@@ -33,6 +33,10 @@ const WORDS_OF_0_4_0 = {
 const LATER_TAGS = [
   /** Several replicas of a service would write to the same data, and the client has not consented. */
   "shared-writes",
+  /** An earlier image would start on data that a later image has run on, and the client has not consented. */
+  "later-data",
+  /** A spawn has failed although the workload's program had started, so the program may have written data. */
+  "failed-after-start",
 ] as const;
 
 export type ErrorTag = keyof typeof WORDS_OF_0_4_0 | typeof LATER_TAGS[number];

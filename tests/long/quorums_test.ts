@@ -141,7 +141,11 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
       const versions = () =>
         Promise.all(NUMBERS.map((n) => n1.ok("exec", `kv/etcd${n}`, "cat", "/www/index.html")));
       const broken = etcdFile("test/etcd:1").replace("--name etcd3", "--no-such-flag")
-        .replace("  etcd3:\n", "  etcd3:\n    depends_on: [etcd1, etcd2]\n");
+        // The last member keeps its image, so that it is rolled back.
+        .replace(
+          "  etcd3:\n    image: test/etcd:1",
+          "  etcd3:\n    image: test/etcd:2\n    depends_on: [etcd1, etcd2]",
+        );
       await assert.rejects(
         deploy(n1, "kv", broken),
         /replica 1 of "etcd3".*"etcd1", "etcd2" is left running/,
@@ -295,7 +299,7 @@ async function deploy(agent: LiveAgent, application: string, compose: string): P
   const dir = `${agent.dir}/${application}`;
   await Deno.mkdir(dir, { recursive: true });
   await Deno.writeTextFile(`${dir}/compose.yaml`, compose);
-  await run(agent, ["deploy", "-f", `${dir}/compose.yaml`]);
+  await run(agent, ["deploy", "--yes", "-f", `${dir}/compose.yaml`]);
 }
 
 /** Runs a command that can take long, and prints its output. Throws if it fails. */

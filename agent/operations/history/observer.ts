@@ -138,10 +138,11 @@ export class Observer {
       const statuses = new Map(
         present.get(service!.name)?.map(({ workload }) => [workload.id, workload.status]),
       );
-      const statusOf = (id: string) =>
-        completedIds.includes(id)
-          ? "completed"
-          : statuses.get(id) ?? (suspendedIds.includes(id) ? "stopped" : "");
+      const statusOf = (id: string) => {
+        if (completedIds.includes(id)) return "completed";
+        if (rollout.leftStoppedIds.includes(id)) return "failed";
+        return statuses.get(id) ?? (suspendedIds.includes(id) ? "stopped" : "");
+      };
       const wanted = new Set(replicaIds.filter((id) => !["completed", "stopped"].includes(statusOf(id))));
       const observed = (ids: Iterable<string>) => Array.from(ids, (id) => this.#replica(id, nowMs));
       return {

@@ -41,6 +41,7 @@ function started(
             addedIds: [],
             completedIds: [],
             suspendedIds: [],
+            leftStoppedIds: [],
             changedAtMs: 0n,
           },
         },

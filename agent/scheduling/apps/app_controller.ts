@@ -1,10 +1,12 @@
 import type { AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
@@ -24,6 +26,7 @@ import type { AppGarbage } from "./app_garbage.ts";
 import { withManagedMounts } from "../../spec/directory_volumes.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
+import type { StepFailure } from "./core/app_memory.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import type { AbsentPrimary, AppStep } from "./core/situation.ts";
@@ -76,6 +79,8 @@ export interface AppControllerOptions {
    * then keep running.
    */
   checkReplacement(replacement: Replacement): Promise<void>;
+  /** Stops the process of a replica, as the command `stop` does. */
+  stopInPlace(instance: ListedInstance, options: OnBehalf): Promise<void>;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
   calls: WorkloadCalls;
@@ -126,14 +131,14 @@ export class AppController implements Disposable {
   async #run(effect: AppEffect): Promise<void> {
     const { signal, log } = this.#options;
     const { application, key } = effect;
-    let failure: { reason: string; isFinal: boolean } | undefined;
+    let failure: StepFailure | undefined;
     try {
       await this.#perform(effect);
     } catch (error) {
       if (signal.aborted) return;
       const isFinal = error instanceof ExecStartError ||
         error instanceof RuntimeError && FINAL.includes(error.code);
-      failure = { reason: reasonOf(error), isFinal };
+      failure = { reason: reasonOf(error), isFinal, hasRun: tagOf(error) === "failed-after-start" };
       log.warn("a step of a rollout failed", { application, step: key, reason: failure.reason });
     }
     this.#core.done(effect, Date.now(), failure);
@@ -204,7 +209,7 @@ export class AppController implements Disposable {
 
   async #write(
     application: string,
-    { rollout, logsOf, partial }: AppStep & { kind: "write" },
+    { rollout, logsOf, partial, crashing = [] }: AppStep & { kind: "write" },
   ): Promise<void> {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
@@ -216,6 +221,7 @@ export class AppController implements Disposable {
     // clients. A completed rollout would open its ports, and the removal relies on no client having reached
     // it.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
+    await Promise.all(crashing.map((instance) => this.#stopInPlace(application, instance)));
     if (partial !== undefined) await store.putPartial(application, { key: rollout.serving, value: partial });
     await store.putRollout(application, { ...rollout, logs }, before);
     if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
@@ -232,6 +238,16 @@ export class AppController implements Disposable {
       value: `revision ${number} of application "${application}" ${result}`,
     }, { name: application, isShared: true });
     await garbage.collect(application);
+  }
+
+  /** Stops a crashing replica. If that fails, the replica only goes on crashing, so the rollout still ends. */
+  async #stopInPlace(application: string, instance: ListedInstance): Promise<void> {
+    try {
+      await this.#options.stopInPlace(instance, { by: this.#author(application) });
+    } catch (error) {
+      const { id } = instance.workload;
+      this.#options.log.warn("cannot stop a crashing replica", { application, id, reason: reasonOf(error) });
+    }
   }
 
   async #pinImages(

@@ -75,7 +75,7 @@ export interface AppServiceOptions {
   >;
   dataImages: Pick<DataImages, "of">;
   imageUpdates: Pick<ImageUpdates, "pull">;
-  imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
+  imageChoice: Pick<ImageChoice, "loaded" | "serviceImages">;
   core: Pick<ClusterCore, "nodes" | "list" | "replicas"> & StopSources["core"];
   store: AppStore;
   rollouts: RolloutSources;
@@ -123,6 +123,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         dryRun,
         onlyConverts,
         pullPolicy,
+        acceptsLaterData,
         keepsBuilds,
         backup,
         copies,
@@ -145,6 +146,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         ...optionsOf(context),
         isDryRun,
         only: services,
+        acceptsLaterData,
         recreated,
         takeOver,
         pendingPaths,
@@ -226,13 +228,14 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     awaitCopies: async ({ application }, { signal }) => ({
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),
     }),
-    async *rollback({ application, revision, choices }, context) {
+    async *rollback({ application, revision, choices, acceptsLaterData }, context) {
       if (application === "") throw missing("roll back", "application");
       const scope = scopeOf(context);
       const protectionsBefore = rollouts.protections.wanted(application);
       const change = await changes.rollback(application, Number(revision), {
         ...optionsOf(context),
         choices,
+        acceptsLaterData,
         check: (restored, present) => scope && limitRollback(restored, { present, scope }),
       });
       yield* follow(application, { ...change, protectionsBefore }, context);
@@ -265,19 +268,24 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       });
       yield* follow(application, change, context, { named: services });
     },
-    run({ application, temporary, detached }, context) {
+    run({ application, temporary, detached, acceptsLaterData }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot run: the request contains no application");
       }
-      return jobs.run(application, { ...optionsOf(context), isTemporary: temporary, isDetached: detached });
+      return jobs.run(application, {
+        ...optionsOf(context),
+        isTemporary: temporary,
+        isDetached: detached,
+        acceptsLaterData,
+      });
     },
-    async *update({ id, imageRef }, context) {
+    async *update({ id, imageRef, acceptsLaterData }, context) {
       if (id === "") throw missing("update", "id");
       const options = optionsOf(context);
       const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
       yield* follow(
         application,
-        await changes.setImage(application, { service, imageRef }, options),
+        await changes.setImage(application, { service, imageRef }, { ...options, acceptsLaterData }),
         context,
       );
     },
@@ -298,10 +306,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return {};
     },
     listBuilds({ application }, context) {
-      const deployed = rollouts.store.releases(application).map(({ service }) => service!);
+      const deployed = rollouts.store.desiredReleases(application).map(({ service }) => service!);
       return {
-        digests: options.imageChoice.builds(application, {
+        digests: options.imageChoice.loaded.builds(application, {
           deployed,
+          by: clientName(context),
           isAdmin: isAdmin(context.values.get(CLIENT)?.principal),
         }),
       };

@@ -33,9 +33,7 @@ import { variantsOf } from "./app_volumes.ts";
 import { specOf } from "./check_application.ts";
 import { Downtimes } from "./core/downtimes.ts";
 import { changesBetween } from "./core/plan.ts";
-import { lastComplete } from "./core/partial_revision.ts";
-import { replicaCount, survivorsOf } from "./core/releases.ts";
-import { desiredReplicas } from "./core/situation.ts";
+import { replicaCount } from "./core/releases.ts";
 import {
   isStoppedInPlace,
   observe,
@@ -46,6 +44,7 @@ import {
   unavailableIds,
 } from "./core/problems.ts";
 import type { ImageChoice } from "./image_choice.ts";
+import { keptText } from "./kept_text.ts";
 
 export interface AppStatesOptions {
   store: AppStore;
@@ -217,48 +216,6 @@ export class AppStates {
       });
     });
   }
-}
-
-/**
- * Returns the text to append to the error of a failed rollout: which services keep their new version, and how
- * to roll them back. Returns "" if the rollout was undone completely.
- */
-export function keptText(
-  application: string,
-  { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
-): string {
-  const rollout = store.rollout(application)?.value;
-  // There is nothing to report unless the rollout has failed. Nor is there after a failed migration from
-  // Docker (`isWithheld`), because the whole application is then removed.
-  if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
-  const serving = store.revision(application, rollout.serving);
-  const complete = lastComplete(rollout.serving, serving);
-  const oldIds = new Set(desiredReplicas(store.revision(application, complete)).map(({ id }) => id));
-  const instances = core.replicas(application);
-  const survivors = survivorsOf(
-    store.revision(application, rollout.revision) ?? { services: [] },
-    rollout,
-    instances,
-  )
-    .filter(({ replicaIds }) =>
-      instances.some(({ workload }) => isRunning(workload) && replicaIds.includes(workload.id))
-    );
-  const names = [...serving?.services ?? [], ...survivors]
-    .filter(({ replicaIds }) => replicaIds.some((id) => !oldIds.has(id)))
-    .map(({ service, replicaIds, outdated }) => {
-      const updated = replicaIds.filter((id) => !(id in outdated)).length;
-      return `"${service!.name}"${
-        updated < replicaIds.length ? ` (${updated} of ${replicaIds.length} replicas)` : ""
-      }`;
-    });
-  if (names.length === 0) return "";
-  const kept = `. The new version of ${
-    names.join(", ")
-  } is left running, because it may have changed its data`;
-  if (complete === "") return kept;
-  const number = numberOf(complete);
-  return `${kept}; the other services are rolled back to revision ${number}. Deploy again, or run "hypercore rollback ${application} ${number}", ` +
-    "which starts the old version on the data as it is then";
 }
 
 /** Returns the status of an application that has no problems: "running", "partly stopped" or "stopped". */

@@ -175,6 +175,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     },
     dataGuard: { check: ({ services, folders }) => Promise.resolve({ services, folders, warnings: [] }) },
     defaultCopies: () => 2,
+    dataHistory: { check: () => [], note: () => Promise.resolve() },
     dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
     appVolumes: { of: () => () => [], used: () => [] },
     uniqueness: { lockAll: async function* () {} },

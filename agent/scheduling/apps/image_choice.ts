@@ -1,6 +1,7 @@
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
@@ -17,16 +18,17 @@ import {
   takenVersions,
 } from "./core/image_versions.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
+import { LoadedImageChoice } from "./loaded_image_choice.ts";
 
 export interface ImageChoiceOptions {
   versions: ImageVersionRecords;
   images: Pick<Images, "resolve" | "names">;
-  imageRecords: Pick<ImageRecords, "get" | "resolve" | "list">;
+  imageRecords: Pick<ImageRecords, "get" | "resolve" | "list" | "put">;
   nowMs: () => number;
 }
 
 /** Input for choosing the image versions in a change of an application. */
-export interface ChoiceRequest {
+export interface ChoiceRequest extends OnBehalf {
   services: readonly Service[];
   /** The services before the change. */
   before: readonly Service[];
@@ -39,6 +41,7 @@ export interface ChoiceRequest {
   keepsBuilds?: boolean;
   /** Name of the service that gets a new image from `hypercore update`. */
   updated?: string;
+  isRollback?: boolean;
   action: string;
   isDryRun?: boolean;
   signal?: AbortSignal;
@@ -49,18 +52,20 @@ export interface ChosenImages {
   services: Service[];
   warnings: string[];
   /**
-   * Records which image versions were pulled. Call it after the application's new revision has been stored.
-   * Returns whether it wrote a record.
+   * Records which image versions were pulled or rolled back. Call it after the application's new revision has
+   * been stored. Returns whether it recorded a pull.
    */
   commit(): Promise<boolean>;
 }
 
 /** Chooses the versions of images for the next revision of an application. See docs/explanations/applications.md. */
 export class ImageChoice {
+  readonly loaded: LoadedImageChoice;
   readonly #options: ImageChoiceOptions;
 
   constructor(options: ImageChoiceOptions) {
     this.#options = options;
+    this.loaded = new LoadedImageChoice(options.imageRecords);
   }
 
   /**
@@ -95,7 +100,7 @@ export class ImageChoice {
         ? template.imageDigest || (due.includes(service) && digests.get(imageRef)) ||
           keptDigest(service, { before, known: known(service) }) ||
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
-        : template.imageDigest || this.#loadedDigest(service, request);
+        : template.imageDigest || this.loaded.digestOf(application, service, request);
       const chosen = { ...template, imageDigest };
       // Do not resolve the image to a fixed digest in a dry run, because the image may not have been built
       // yet.
@@ -114,12 +119,17 @@ export class ImageChoice {
     const isUnasked = ({ imageRef }: KnownVersion) => !digests.has(imageRef);
     return {
       services,
-      warnings: Array.from(failures, ([imageRef, reason]) => `${imageRef} is not updated: ${reason}`).sort(),
-      commit: () =>
-        versions.put(application, [
+      warnings: [
+        ...Array.from(failures, ([imageRef, reason]) => `${imageRef} is not updated: ${reason}`).sort(),
+        ...services.flatMap((service) => this.loaded.skippedBuild(application, service, request) ?? []),
+      ],
+      commit: async () => {
+        if (request.isRollback) await this.loaded.noteRollback(application, services);
+        return await versions.put(application, [
           ...pulled,
           ...takenVersions(versions.list(application).filter(isUnasked), services),
-        ], services.map(({ template }) => template!.imageRef)),
+        ], services.map(({ template }) => template!.imageRef));
+      },
     };
   }
 
@@ -146,35 +156,6 @@ export class ImageChoice {
    */
   serviceImages(application: string, releases: readonly ServiceRelease[]): RunImage[] {
     return releases.length > 0 ? runImages(releases) : this.#options.versions.lastRun(application);
-  }
-
-  /**
-   * Returns the digests of the images that were built for an application, for `ListBuildsResponse.digests`.
-   * Includes the images of the `deployed` services, even if those images have since been untagged.
-   *
-   * If the caller is an admin, the digest is withheld for an image that a less privileged token has built and
-   * that is not deployed yet. Otherwise, the admin's deployment would run the image with privileges that the
-   * token lacks.
-   */
-  builds(
-    application: string,
-    { deployed, isAdmin }: { deployed: readonly Service[]; isAdmin: boolean },
-  ): Record<string, string> {
-    const digests = new Map(
-      deployed.filter(({ isDisabled }) => !isDisabled).map((
-        { template },
-      ) => [template!.imageRef, template!.imageDigest]),
-    );
-    for (const { name, digest, isQuarantined, isFromAdmin } of this.#options.imageRecords.list()) {
-      const image = name.replace(/:latest$/, "");
-      const isTrusted = !isQuarantined && (isFromAdmin || !isAdmin || digests.get(image) === digest);
-      digests.set(image, isTrusted ? digest : "");
-    }
-    return Object.fromEntries(
-      digests.entries().filter(([image, digest]) =>
-        digest !== "" && ownerOfImage(parseReference(image)) === application
-      ),
-    );
   }
 
   /**
@@ -220,18 +201,6 @@ export class ImageChoice {
     const latest = this.#options.versions.get(application, imageRef)?.latestDigest ?? imageDigest;
     const isOutdated = imageDigest !== "" && latest !== imageDigest;
     return isOutdated && pullPolicy !== "never" && this.isRegistryTag(imageRef) ? latest : "";
-  }
-
-  /** Returns the digest of a service's loaded or built image, or "" if there is none yet. */
-  #loadedDigest({ name, template }: Service, { keepsBuilds, before, action }: ChoiceRequest): string {
-    const { imageRef } = template!;
-    const latest = this.#options.imageRecords.resolve(imageRef) ?? "";
-    if (!keepsBuilds || ownerOfImage(parseReference(imageRef)) === undefined) return latest;
-    const users = before.filter((each) => each.template!.imageRef === imageRef);
-    const digest = (users.find((each) => each.name === name) ?? users.at(0))?.template?.imageDigest || latest;
-    if (digest !== "") return digest;
-    const reason = `the image of service "${name}" was never built; deploy without --no-build`;
-    throw refusal(action, "precondition", reason);
   }
 
   async #requirePresent({ name, template }: Service, action: string): Promise<string> {

@@ -1,7 +1,9 @@
+import { isDeepStrictEqual } from "node:util";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type AppImages, AppImagesSchema, type DataImages } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Records } from "../../cluster/records/records.ts";
+import type { Run } from "./core/image_history.ts";
 import type { KnownVersion, RunImage } from "./core/image_versions.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "./core/limits.ts";
 
@@ -55,6 +57,20 @@ export class ImageVersionRecords {
     await this.#write(application, { data }).catch(ignoreFullQuota);
   }
 
+  /** Returns the images that have run on an application's data, up to the application's latest change. */
+  history(application: string): Run[] {
+    return this.#read(application).history;
+  }
+
+  /**
+   * Stores the {@linkcode history} if it has changed. Ignores a full storage quota, like {@linkcode
+   * putDataImages}. The caller must hold the application's lock.
+   */
+  async putHistory(application: string, history: readonly Run[]): Promise<void> {
+    if (isDeepStrictEqual(history, this.history(application))) return;
+    await this.#write(application, { history: [...history] }).catch(ignoreFullQuota);
+  }
+
   get(application: string, imageRef: string): KnownVersion | undefined {
     return this.list(application).find((version) => version.imageRef === imageRef);
   }
@@ -93,13 +109,13 @@ export class ImageVersionRecords {
 
   async #write(
     application: string,
-    changed: { versions?: KnownVersion[]; lastRun?: RunImage[]; data?: DataImages },
+    changed: { versions?: KnownVersion[]; lastRun?: RunImage[]; data?: DataImages; history?: Run[] },
   ): Promise<void> {
-    const { versions, lastRun, data } = this.#read(application);
+    const { versions, lastRun, data, history } = this.#read(application);
     const isNew = this.#records.get(VERSIONS_PREFIX + application) === undefined;
     await this.#records.put(
       VERSIONS_PREFIX + application,
-      toBinary(AppImagesSchema, create(AppImagesSchema, { versions, lastRun, data, ...changed })),
+      toBinary(AppImagesSchema, create(AppImagesSchema, { versions, lastRun, data, history, ...changed })),
     );
     if (isNew) await this.#evict();
   }
@@ -117,6 +133,7 @@ export class ImageVersionRecords {
   }
 }
 
-function ignoreFullQuota(error: unknown): void {
+/** Rethrows an error, unless it says that the quota for cluster records is full. */
+export function ignoreFullQuota(error: unknown): void {
   if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
 }

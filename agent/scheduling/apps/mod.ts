@@ -82,6 +82,7 @@ import { AppWatcher } from "./app_watcher.ts";
 import { DataImages } from "./backups/data_images.ts";
 import { AppBackups } from "./backups/mod.ts";
 import { RestorePoints } from "./backups/restore_points.ts";
+import { DataHistory } from "./data_history.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
@@ -198,7 +199,8 @@ export function openApps(options: AppsOptions): Apps {
   const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
   const versions = new ImageVersionRecords(records);
   const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });
-  const dataImages = new DataImages({ store, core, versions });
+  const dataHistory = new DataHistory({ store, core, volumeRecords, versions });
+  const dataImages = new DataImages({ store, core, versions, dataHistory });
   const restorePoints = new RestorePoints({
     nodeId,
     store,
@@ -275,6 +277,7 @@ export function openApps(options: AppsOptions): Apps {
     images,
     imageChoice,
     dataImages,
+    dataHistory,
     nodeId,
     newId,
     nowMs,
@@ -292,6 +295,8 @@ export function openApps(options: AppsOptions): Apps {
       placer,
       checkReplacement: (replacement) =>
         checkReplacement({ nodeId, local, network, identity, log }, replacement),
+      stopInPlace: (instance, { by }): Promise<void> =>
+        replicaStops.control(instance, { verb: "suspend", by, signal }),
       moves,
       states,
       calls: workloadCalls,
@@ -385,6 +390,7 @@ export function openApps(options: AppsOptions): Apps {
       states,
       placer,
       imageChoice,
+      dataHistory,
       leftVolumes,
       workloadSecrets,
       newId,
@@ -483,6 +489,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "application backup"),
         ...all("free", "dryRun onlyConverts services recreated copies minCopies keepsBuilds"),
         pullPolicy: "free",
+        acceptsLaterData: "free",
         allowsSharedWrites: "free",
         ...all("refused", "takeOver pendingPaths pendingGrants"),
       }),
@@ -517,7 +524,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ConfirmRemovalRequestSchema, { application: ownApplication, services: "free" }),
       rules(RollbackRequestSchema, {
         application: ({ application }, scope) => scope.requireDefinable(application),
-        revision: "free",
+        ...all("free", "revision acceptsLaterData"),
         choices: "nested",
       }),
       rules(ScaleRequestSchema, {
@@ -541,13 +548,17 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
           "inactiveServices removesOrphans ignoresOrphans keepsExisting requiresHealth waitSeconds",
         ),
       ),
-      rules(RunServiceRequestSchema, { application: "nested", temporary: "free", detached: "free" }),
+      rules(RunServiceRequestSchema, {
+        application: "nested",
+        ...all("free", "temporary detached acceptsLaterData"),
+      }),
       rules(RemoveAppRequestSchema, {
         application: ownApplication,
         ...all("free", "removeVolumes onlyIfWithheld"),
       }),
       rules(UpdateImageRequestSchema, {
         id: ownWorkload,
+        acceptsLaterData: "free",
         imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
       }),
       rules(ListAppsRequestSchema, {

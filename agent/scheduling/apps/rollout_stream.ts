@@ -12,7 +12,7 @@ import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Change } from "./changes/types.ts";
-import { type AppUrls, keptText } from "./app_states.ts";
+import type { AppUrls } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import type { AppWatcher } from "./app_watcher.ts";
@@ -20,6 +20,7 @@ import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { observe, problemsOf } from "./core/problems.ts";
+import { keptText } from "./kept_text.ts";
 import type { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 
 /** A message in the stream that reports a rollout's progress to the client. */

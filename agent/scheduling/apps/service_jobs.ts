@@ -46,6 +46,7 @@ import { checkAuthor, checkTokenSources } from "./home_node/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home_node/staying_services.ts";
+import type { DataHistory } from "./data_history.ts";
 import { checkGrants } from "./app_grants.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
@@ -60,6 +61,7 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<External
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;
   imageChoice: Pick<ImageChoice, "choose">;
+  dataHistory: Pick<DataHistory, "check">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   newId: () => string;
@@ -121,8 +123,10 @@ export class ServiceJobs {
       before,
       policyOf: ({ pullPolicy }) => pullPolicy,
     });
-    await store.addContents(name, keyed.contents);
     const id = newId();
+    const job = create(ServiceReleaseSchema, { service, replicaIds: [id] });
+    warnings.push(...this.#options.dataHistory.check(name, [job], { ...options, action }));
+    await store.addContents(name, keyed.contents);
     const tied = withHomeTies([service], this.#options.volumeRecords.homes.assigned(name));
     const [mirrored] = withCopies(tied, {
       copies: revision.copies ?? 0,

@@ -15,7 +15,7 @@ const IMAGE_PREFIX = "image/";
 export const MAX_LOADED_IMAGES = 1_000;
 
 /** Record of an image that was loaded from an archive: its name, its digest, and the node on which it was loaded. */
-export type LoadedImage = Omit<ImageRecord, "$typeName">;
+export type LoadedImage = Omit<ImageRecord, "$typeName" | "rolledBackIn"> & { rolledBackIn?: string[] };
 
 /**
  * An image that was loaded from an archive, and whether its name is blocked (quarantined) because a revoked

@@ -72,6 +72,7 @@ export function imageService(
       const options = {
         name,
         signal,
+        loadedBy: context.values.get(CLIENT)?.principal.name,
         onName: (image: { name: string; digest: string }) => recordName(image, context),
       };
       const loaded =

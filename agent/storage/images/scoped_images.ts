@@ -66,7 +66,7 @@ export class ScopedImages {
    */
   async load(
     archive: AsyncIterable<Uint8Array>,
-    { scope, ...options }: Parameters<Images["load"]>[1] & { scope: ImageScope },
+    { scope, ...options }: Parameters<SharedImages["load"]>[1] & { scope: ImageScope },
   ): ReturnType<Images["load"]> {
     const name = requireBuiltImage(options.name ?? "", scope);
     this.#requireCapacityForName(name, scope);

@@ -1,7 +1,7 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type Image, isDigest } from "../../../runtime/image/mod.ts";
 import { MAX_ASKED_BLOBS } from "./blob_service.ts";
-import type { ImageRecords } from "./image_records.ts";
+import type { ImageRecords, LoadedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
 /** Maximum number of workloads to list in the error message for an image in use. */
@@ -54,13 +54,15 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
 
   async load(
     archive: AsyncIterable<Uint8Array>,
-    { isFromAdmin, ...options }: Parameters<Images["load"]>[1] & { isFromAdmin?: boolean },
+    { isFromAdmin, loadedBy, ...options }:
+      & Parameters<Images["load"]>[1]
+      & Pick<LoadedImage, "isFromAdmin" | "loadedBy">,
   ): Promise<Image[]> {
     const { images, imageRecords, node } = this.#options;
     const loaded = await images.load(archive, options);
     for (const { name, digest } of loaded) {
       if (name.includes("@")) continue; // only tags need a cluster record, because a name with a digest already identifies its image
-      await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name, isFromAdmin });
+      await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name, isFromAdmin, loadedBy });
     }
     return loaded;
   }

@@ -7,6 +7,7 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { NotePrinter } from "./deployment/notes.ts";
+import { withLaterDataConsent } from "./rollout/later_data.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
 import { askingForSharedWrites } from "./shared_writes.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
@@ -20,7 +21,7 @@ type Options = ClientOptions & { verbose?: true; json?: true };
 export async function rollback(
   given: string | undefined,
   number: number | undefined,
-  options: Options & { mountData?: MountData[] },
+  options: Options & { mountData?: MountData[]; yes?: true },
   io: Io,
 ): Promise<number> {
   const isRevision = number === undefined && /^[1-9][0-9]{0,8}$/.test(given ?? "") &&
@@ -29,12 +30,14 @@ export async function rollback(
   const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
   const request = { application, revision: BigInt(revision ?? 0), choices: options.mountData };
-  return await follow({
-    api,
-    application,
-    action: `Cannot roll back "${application}"`,
-    call: (callOptions) => api.client(AppService).rollback(request, callOptions),
-  }, { options, io });
+  const action = `Cannot roll back "${application}"`;
+  return await withLaterDataConsent((consent) =>
+    follow({
+      api,
+      application,
+      action,
+      call: (callOptions) => api.client(AppService).rollback({ ...request, ...consent }, callOptions),
+    }, { options, io }), { action, options, io });
 }
 
 /** Runs `hypercore scale [APP/]SERVICE=N…`. */
@@ -76,17 +79,20 @@ async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
 /** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
 export async function update(
   given: string | undefined,
-  options: Options & { image: string },
+  options: Options & { image: string; yes?: true },
   io: Io,
 ): Promise<number> {
   const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
-  return await follow({
-    api,
-    application: parseServiceName(id)?.application ?? id,
-    action: `Cannot update "${id}"`,
-    call: (callOptions) => api.client(AppService).update({ id, imageRef: options.image }, callOptions),
-  }, { options, io });
+  const action = `Cannot update "${id}"`;
+  return await withLaterDataConsent((consent) =>
+    follow({
+      api,
+      application: parseServiceName(id)?.application ?? id,
+      action,
+      call: (callOptions) =>
+        api.client(AppService).update({ id, imageRef: options.image, ...consent }, callOptions),
+    }, { options, io }), { action, options, io });
 }
 
 /**

@@ -127,6 +127,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )
+    .addOption(laterDataOption())
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())
@@ -150,12 +151,19 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     "replace the image of a service or workload, with a rolling update",
   )
     .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
+    .addOption(laterDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())
     .action(async (id, options) => {
       const { update } = await import("./changes.ts");
       finish(await update(id ?? options.id, options, io));
     });
+}
+
+function laterDataOption() {
+  return onlyFlag(
+    new Option("-y, --yes", "start an earlier image on data that a later image has run on, without asking"),
+  );
 }
 
 /** Adds a command with the flags that `up` and `deploy` share. */
@@ -376,7 +384,7 @@ function composeCommand(program: Command, name: string) {
       onlyFlag(
         new Option(
           "-y, --yes",
-          "grant the services the access that they need outside the project, such as host paths, without asking",
+          "do not ask before granting access outside the project, such as host paths, or before returning to an earlier image",
         ),
       ),
     )

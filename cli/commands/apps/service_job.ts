@@ -36,6 +36,7 @@ import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/bind_mounts.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { build, validate } from "./images/prepare.ts";
+import { withLaterDataConsent } from "./rollout/later_data.ts";
 import { followRollout } from "./rollout/rollout.ts";
 import { withExistingBuilds } from "./project/up_flags.ts";
 import { originOf, planSeeding, seedPaths } from "./mounts/seeded.ts";
@@ -114,12 +115,17 @@ export async function startServiceJob(
   sources.localMounts = sources.localMounts.filter(({ target }) =>
     !flags.mounts?.some((each) => each.target === target)
   );
-  const job = await api.client(AppService)
-    .run(
-      { application: { ...application, services }, temporary: options.rm, detached: options.detach },
-      interrupt.callOptions,
-    )
-    .catch(api.failure(action, interrupt));
+  const request = {
+    application: { ...application, services },
+    temporary: options.rm,
+    detached: options.detach,
+  };
+  const job = await withLaterDataConsent(
+    (consent) =>
+      api.client(AppService).run({ ...request, ...consent }, interrupt.callOptions)
+        .catch(api.failure(action, interrupt)),
+    mounting,
+  );
   await io.err(formatLines(job.warnings.map((text) => `warning: ${text}`)));
   return job;
 }

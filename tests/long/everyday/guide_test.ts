@@ -30,7 +30,7 @@ const STEPS: Record<string, (reader: Reader) => Promise<void>> = {
   "a restore undoes an update that has migrated the data": undoUpdate,
   "a restore undoes a mistaken down -v": undoDownWithVolumes,
   "pull takes the newer image of a tag": pullImage,
-  "PostgreSQL 17 refuses the files of 15, which then runs again": changeOnlyTag,
+  "PostgreSQL 17 refuses the files of 15, which runs again after a rollback": changeOnlyTag,
   "the way back from a failed upgrade leads to all rows under 15": failUpgrade,
   "the upgrade leads to all rows under 17": upgrade,
   "yesterday's file is back": getFileBack,
@@ -83,7 +83,9 @@ async function updateTag(reader: Reader): Promise<void> {
   const saved = "hypercore cp --at latest site.srv.site--node:/compose.yaml saved; cat saved; rm saved";
   assert.match(await run(reader, saved), /site:1\.4/);
   assert.equal(await page(reader), "1.5 Winter sale");
-  await follow(reader, "rollback");
+  const rollback = reader.guide.block("rollback site\n");
+  assert.match((await reader.site.run(rollback)).err, /"web" goes back to \S+:1\.4 on data that/);
+  await run(reader, rollback.replace("rollback site", "rollback site --yes"));
   assert.equal(await page(reader), "1.4 Winter sale");
   await run(reader, "grep site:1.5 compose.yaml; sed -i s/site:1.5/site:1.4/ compose.yaml");
 }
@@ -133,7 +135,9 @@ async function changeOnlyTag(reader: Reader): Promise<void> {
     "sed -i s/postgres:15/postgres:17/ compose.yaml; hypercore up",
   );
   assert.match(out + err, /database files are incompatible/);
+  assert.match(err, /The new version of "db" is left stopped/);
   assert.equal(code, 1);
+  await follow(reader, "starts version 15 again");
   await assertOrders(reader, { version: 15, count: 1000 });
   await run(reader, "sed -i s/postgres:17/postgres:15/ compose.yaml");
 }
@@ -191,6 +195,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
   const api = `export HYPERCORE_API=ssh://deploy@${TestLan.address(0)}`;
   const refusals: [string, RegExp][] = [
     [update.replace("1.6", "broken"), /exit code 1/],
+    ["hypercore rollback site", /"web" goes back to \S+:1\.6 on data that/],
     ["hypercore update site/web --image postgres:17", /images are limited to/],
     ["hypercore spawn ghcr.io/example/site:1.6 --name other", /the name must be "site"/],
     ["hypercore backup list site", /can only use the workloads of "site"/],
@@ -202,6 +207,10 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
     assert.match(err, reason);
     assert.notEqual(code, 0, command);
   }
+  assert.equal(
+    (await runInPipeline(site, { script: `${api}; hypercore rollback site --yes`, token })).code,
+    0,
+  );
   assert.equal(await page(reader), "1.6 Winter sale");
   assert.match((await site.run("hypercore up")).err, /web goes back to \S+:1\.4 from/);
   assert.match(await run(reader, "sed -i s/site:1.4/site:1.6/ compose.yaml; hypercore up"), /^= db +keep/m);

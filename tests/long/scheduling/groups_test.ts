@@ -239,16 +239,15 @@ Deno.test("services that share volumes are placed, moved and drained together", 
 
   await t.step("a failed update is taken back on a node that was cordoned meanwhile", async () => {
     const engine = engines.get("n3")!, { create } = engine, id = shop.idOf("db");
-    engine.ill.add("db:2");
     engine.create = async (spec, options) => {
       const container = await create.call(engine, spec, options);
-      if (spec.image === "db:2") {
+      if (spec.env?.includes("BROKEN=1")) {
         await cordon("n3");
         globalThis.setTimeout(() => engine.exit(spec.id, 1));
       }
       return container;
     };
-    const broken = { ...DB, template: { imageRef: "db:2", restart: "no" } };
+    const broken = { ...DB, template: { env: ["BROKEN=1"], restart: "no", health: undefined } };
     await assert.rejects(deploy({ db: broken, app: APP, backup: BACKUP }), /exit code 1/);
     await until(
       "the old replica runs again",
@@ -393,7 +392,7 @@ Deno.test("a stateful set is spread over nodes, and is updated and drained one a
 
   await t.step("an update, a rollback and a restart stop one member at a time", async () => {
     await keepsQuorum(deploy(members("other/etcd:2")));
-    await keepsQuorum(finish(apps.rollback({ application: "shop" })));
+    await keepsQuorum(finish(apps.rollback({ application: "shop", acceptsLaterData: true })));
     await keepsQuorum(finish(apps.restart({ application: "shop" })));
   });
 

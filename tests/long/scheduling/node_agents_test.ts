@@ -136,7 +136,7 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
 
   await t.step("a rollback skips changes of nodes, and a node finds its volume again", async () => {
     await admin.cordon({ node: "n2", cordoned: false });
-    await succeeds(apps.rollback({ application: "watch" }));
+    await succeeds(apps.rollback({ application: "watch", acceptsLaterData: true }));
     await agentsOn("n1,n2,n3");
     assert.deepEqual(agents().map(({ imageRef }) => imageRef), Array(3).fill("agent:1"));
     assert.deepEqual(volumes(), ownVolumes);

@@ -127,6 +127,7 @@ export class StoreMember {
         nowMs,
       })),
       workloadSecrets: { check: () => Promise.resolve() },
+      dataHistory: { check: () => [], note: () => Promise.resolve() },
       dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
       leftVolumes: { find: () => [] },
       preflight: {

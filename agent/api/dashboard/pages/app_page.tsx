@@ -38,6 +38,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
     `${usePeriod(REFRESH_MS)} ${versionOf(cluster, name)}`,
   );
   const replicas = cluster.workloads.values().filter(({ application }) => application === name).toArray();
+  const hasData = app?.services.some(({ volumes }) => Object.keys(volumes).length > 0) === true;
   const [log, setLog] = useState<LogChoice>({ service: "" });
   const showLog = (choice: LogChoice) => {
     setLog(choice);
@@ -74,9 +75,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       )}
       <h2>Replicas</h2>
       <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica is running.</p>} />
-      {app?.services.some(({ volumes }) => Object.keys(volumes).length > 0) && (
-        <AppBackups application={name} />
-      )}
+      {hasData && <AppBackups application={name} />}
       {app && app.revisions.length > 0 && (
         <>
           <h2>Deployments</h2>
@@ -86,6 +85,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
                 key={String(revision.number)}
                 name={name}
                 revision={revision}
+                hasData={hasData}
                 nowMs={cluster.agentTime(Date.now())}
               />
             ))}
@@ -141,7 +141,14 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
   );
 }
 
-function Revision({ name, revision, nowMs }: { name: string; revision: RevisionState; nowMs: number }) {
+function Revision(
+  { name, revision, hasData, nowMs }: {
+    name: string;
+    revision: RevisionState;
+    hasData: boolean;
+    nowMs: number;
+  },
+) {
   const { number, createdAtMs, createdBy, cause, status, problem, changes } = revision;
   return (
     <li>
@@ -157,12 +164,23 @@ function Revision({ name, revision, nowMs }: { name: string; revision: RevisionS
             label="Roll back"
             title={`Roll ${name} back to revision ${number}?`}
             confirm="Roll back"
-            run={async (_form, { report, signal }) => {
-              await follow(api.apps.rollback({ application: name, revision: number }, { signal }), report);
+            run={async (form, { report, signal }) => {
+              const request = {
+                application: name,
+                revision: number,
+                acceptsLaterData: form.has("later-data"),
+              };
+              await follow(api.apps.rollback(request, { signal }), report);
               return `${name} was rolled back to revision ${number}`;
             }}
           >
-            <p>New replicas start first. The current replicas keep serving until the new ones are healthy.</p>
+            <p>The services get their earlier images and settings. Their data stays as it is.</p>
+            {hasData && (
+              <label>
+                <input type="checkbox" name="later-data" />{" "}
+                Start an earlier image even on data that a later image may have changed
+              </label>
+            )}
           </ActionButton>
         )}
       </div>

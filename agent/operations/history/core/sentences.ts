@@ -207,7 +207,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
 function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident, isOver: boolean): string {
   if (servingRevision === 0) return "There was no earlier revision to roll back to.";
   if (isPartlyKept) {
-    return `Running services with data kept their new version; the other services were rolled back to revision ${servingRevision}.`;
+    return `Services whose data may have changed kept their new version; the other services were rolled back to revision ${servingRevision}.`;
   }
   if (!isOver) return `The cluster is rolling back to revision ${servingRevision}.`;
   return outcome === "recovered"

@@ -42,7 +42,8 @@ export function degradedFindings(applications: readonly AppState[]): Finding[] {
     }
     if (problem !== "") {
       const text = `its last update failed: ${problem}`;
-      const remedy = `correct the cause and deploy again; revision ${revision} keeps running until then`;
+      const meanwhile = status === "down" ? "" : `; revision ${revision} keeps running until then`;
+      const remedy = `correct the cause and deploy again${meanwhile}`;
       found.push({ status: "warning", topic: "rollout", subject, text, remedy });
     }
     return found;

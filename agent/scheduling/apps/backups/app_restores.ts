@@ -18,11 +18,11 @@ import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
-import { type RunImage, runImages } from "../core/image_versions.ts";
+import { isRecorded, type RunImage, runImages } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "./data_images.ts";
 import { DeletedVolumes, type DeletedVolumesOptions } from "./deleted_volumes.ts";
-import { downAdvice, isRecorded, stoppedAdvice } from "./image_advice.ts";
+import { downAdvice, stoppedAdvice } from "./image_advice.ts";
 import { type AppRestorePoint, recordedImages, type RestorePoints, type Source } from "./restore_points.ts";
 import { StoppedServices, type StoppedServicesOptions } from "./stopped_services.ts";
 import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
@@ -164,7 +164,13 @@ export class AppRestores {
         `"hypercore backup restore --yes" confirms that, with a command line newer than 0.4.0`;
       throw refusal(action, "precondition", reason);
     }
-    const stopped = new StoppedServices(application, { ...this.#options, recorded, action, by: run.by });
+    const stopped = new StoppedServices(application, {
+      ...this.#options,
+      recorded,
+      volumes: names,
+      action,
+      by: run.by,
+    });
     stopped.check();
     const deleted = restorePoint.volumes.filter(({ name }) => !replaced.some((each) => each.name === name));
     return { restorePoint, earlier, contexts, replaced, deleted, stopped, recorded };

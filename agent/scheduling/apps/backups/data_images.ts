@@ -1,20 +1,20 @@
 import { create } from "@bufbuild/protobuf";
-import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DataImagesSchema, type ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
-import type { RunImage } from "../core/image_versions.ts";
+import { imageOf, isRecorded, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas } from "../core/situation.ts";
+import type { DataHistory } from "../data_history.ts";
 import type { ImageVersionRecords } from "../image_version_records.ts";
-import { isRecorded } from "./image_advice.ts";
 
 export interface DataImagesOptions {
   store: Pick<AppStore, "record" | "releases">;
   core: Pick<ClusterCore, "replicas">;
   versions: Pick<ImageVersionRecords, "dataImages" | "putDataImages" | "lastRun">;
+  dataHistory: Pick<DataHistory, "note" | "noteRestore">;
 }
 
 /** A replica and its image. */
@@ -131,15 +131,22 @@ export class DataImages {
    * when that backup was made. Returns a function that undoes the change. The caller must hold the
    * application's lock.
    */
-  async noteRestore(application: string, images: readonly RunImage[]): Promise<() => Promise<void>> {
-    const { versions } = this.#options;
+  async noteRestore(
+    application: string,
+    { recorded: images, volumes }: { recorded: readonly RunImage[]; volumes: readonly string[] },
+  ): Promise<() => Promise<void>> {
+    const { versions, dataHistory } = this.#options;
+    const undoHistory = await dataHistory.noteRestore(application, { recorded: images, volumes });
     const before = versions.dataImages(application);
     const differing = images.length === 0 ? [] : this.differing(application, images);
     const stopped = Object.fromEntries(
       differing.map(({ id, instance }) => [id, instance?.workload.generation ?? 0n]),
     );
     await versions.putDataImages(application, create(DataImagesSchema, { images: [...images], stopped }));
-    return () => versions.putDataImages(application, before);
+    return async () => {
+      await undoHistory();
+      await versions.putDataImages(application, before);
+    };
   }
 
   /**
@@ -147,7 +154,8 @@ export class DataImages {
    * hold the application's lock.
    */
   async noteRemoval(application: string): Promise<void> {
-    const { versions } = this.#options;
+    const { versions, dataHistory } = this.#options;
+    await dataHistory.note(application);
     const images = this.of(application);
     // Keep the list of replicas that a restore has left stopped, because the application stays deployed if the
     // removal is rejected or interrupted. A later deployment has other replica ids, so the list does not apply.
@@ -169,8 +177,4 @@ export class DataImages {
     }
     return [...replicas.values()];
   }
-}
-
-function imageOf(service: string, { imageRef, imageDigest }: VmSpawnRequest): RunImage {
-  return { service, imageRef, digest: imageDigest || (imageRef.split("@").at(1) ?? "") };
 }

@@ -4,22 +4,7 @@
  */
 
 import { versionName } from "../../../storage/images/image_records.ts";
-import type { RunImage } from "../core/image_versions.ts";
-
-/** Number of hexadecimal digits of an image digest that messages show. */
-const SHORT_DIGEST = 12;
-
-/**
- * Returns whether a service uses the same image as it did at a restore point. If the restore point does not
- * list the service, because it is new or renamed, the image of any listed service counts.
- */
-export function isRecorded(image: RunImage, recorded: readonly RunImage[]): boolean {
-  const own = recorded.filter(({ service }) => service === image.service);
-  return (own.length > 0 ? own : recorded).some(({ imageRef, digest }) =>
-    // Compare by image name if a digest is missing. The digest is unknown until a service has started.
-    digest === "" || image.digest === "" ? imageRef === image.imageRef : digest === image.digest
-  );
-}
+import { imageNames, type RunImage } from "../core/image_versions.ts";
 
 /** The images that a restore point records, and the current images that differ from them. */
 export interface ImageDifference {
@@ -73,11 +58,8 @@ export function downAdvice(application: string, { recorded, differing }: ImageDi
 function comparison(present: RunImage, recorded: readonly RunImage[]): string {
   const earlier = recorded.find(({ service }) => service === present.service);
   if (earlier === undefined) return `no service had its image ${present.imageRef} when the backup was made`;
-  const nameOf = ({ imageRef, digest }: RunImage) =>
-    earlier.imageRef === present.imageRef
-      ? `${imageRef} (${digest.split(":").at(-1)!.slice(0, SHORT_DIGEST)})`
-      : imageRef;
-  return `it has the image ${nameOf(present)}, but the backup was made with ${nameOf(earlier)}`;
+  const [presentName, earlierName] = imageNames(present, earlier);
+  return `it has the image ${presentName}, but the backup was made with ${earlierName}`;
 }
 
 function hasSameTag({ service, imageRef }: RunImage, others: readonly RunImage[]): boolean {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { downAdvice, isRecorded, stoppedAdvice } from "./image_advice.ts";
+import { isRecorded } from "../core/image_versions.ts";
+import { downAdvice, stoppedAdvice } from "./image_advice.ts";
 
 const earlier = { service: "web", imageRef: "web:latest", digest: `sha256:${"1".repeat(64)}` };
 const present = { ...earlier, digest: `sha256:${"2".repeat(64)}` };

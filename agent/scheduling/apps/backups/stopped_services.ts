@@ -20,6 +20,8 @@ const SETTLE_MS = 60_000;
 export interface StoppedServicesOptions extends OnBehalf {
   /** The images in the restore point. */
   recorded: readonly RunImage[];
+  /** Names of the volumes in the restore point. */
+  volumes: readonly string[];
   action: string;
   store: Pick<AppStore, "rollout">;
   core: Pick<ClusterCore, "hasMajority" | "replicas">;
@@ -70,7 +72,7 @@ export class StoppedServices {
    * Throws the errors of {@linkcode check}, and `unavailable` if a replica has not stopped in time.
    */
   async stop(signal: AbortSignal): Promise<void> {
-    const { replicaStops, dataImages, watcher, recorded, action, by } = this.#options;
+    const { replicaStops, dataImages, watcher, recorded, volumes, action, by } = this.#options;
     let endMs: number | undefined;
     for (;;) {
       signal.throwIfAborted();
@@ -91,7 +93,7 @@ export class StoppedServices {
       endMs ??= performance.now() + SETTLE_MS;
       await watcher.next(this.#application, { signal, timeoutMs: POLL_MS });
     }
-    this.#undoNote = await dataImages.noteRestore(this.#application, recorded);
+    this.#undoNote = await dataImages.noteRestore(this.#application, { recorded, volumes });
   }
 
   /** Restarts the stopped replicas after a restore that failed before it replaced any data. */

@@ -163,6 +163,7 @@ export class ChangeApplier {
     { takeOver, addresses }: ChangeOptions & { addresses: string[] },
   ): Promise<void> {
     const { store, core, volumeRecords: { homes }, nodeId } = this.#options;
+    await this.#options.dataHistory.note(name);
     await store.putHostnames(name, inherited);
     const stored = {
       ...directories,

@@ -16,7 +16,7 @@ import { finalExitNotes } from "./final_exits.ts";
 import type { InheritedNames } from "../core/host_names.ts";
 import { MAX_APPLICATIONS } from "../core/limits.ts";
 import { changesBetween } from "../core/plan.ts";
-import { withDependencies } from "../core/releases.ts";
+import { changesTemplate, withDependencies } from "../core/releases.ts";
 import { updatedImages } from "../home_node/updated_images.ts";
 import { dataNotes } from "../origins/data_notes.ts";
 import type { ImageChoice } from "../image_choice.ts";
@@ -45,6 +45,8 @@ export interface Draft extends NextRevision, Pick<Plan, "changes"> {
   inherited: InheritedNames;
   /** Warnings about mounts whose data changes. */
   dataWarnings: Guarded["warnings"];
+  /** A warning for each service that returns to an earlier image on data that a later one has run on. */
+  earlierImages: string[];
 }
 
 /**
@@ -129,6 +131,7 @@ export class Drafter {
       images,
       inherited,
       dataWarnings,
+      earlierImages: this.#checkImages(name, { asked, current, revision }, options),
     };
   }
 
@@ -137,7 +140,7 @@ export class Drafter {
    * warnings.
    */
   async plan(
-    { name, current, asked, revision, key, changes, images, dataWarnings }: Draft,
+    { name, current, asked, revision, key, changes, images, dataWarnings, earlierImages }: Draft,
     options: ApplyOptions,
   ): Promise<Plan> {
     const { core, folders, leftVolumes } = this.#options;
@@ -153,6 +156,7 @@ export class Drafter {
       given: asked.copies,
     });
     plan.notes.push(...finalExitNotes(changes));
+    plan.warnings.push(...earlierImages);
     plan.warnings.push(...asked.warnings ?? []);
     plan.details.push(...copies.details);
     plan.warnings.push(...dataWarnings, ...images.warnings, ...copies.warnings);
@@ -203,6 +207,23 @@ export class Drafter {
     const asking = { ...result, client, action, isChosen };
     if (deployed !== undefined) return { ...result, folders: this.#projects.afterDeploy(deployed, asking) };
     return { ...result, folders: this.#projects.afterRollback(result.services, asking) };
+  }
+
+  /**
+   * Checks the services that get an image or mounts from the client; see {@linkcode DataHistory.check}. A
+   * migration from Docker needs no check, because Docker runs the same images on the data already.
+   */
+  #checkImages(
+    name: string,
+    { asked, current, revision }: Pick<Draft, "asked" | "current" | "revision">,
+    options: ApplyOptions,
+  ): string[] {
+    const choosesImages = asked.sources !== undefined || asked.updated !== undefined;
+    if (!choosesImages || options.takeOver !== undefined) return [];
+    const changed = revision.services.filter((each) =>
+      changesTemplate(each, current?.bases[0]?.services ?? [])
+    );
+    return this.#options.dataHistory.check(name, changed, options);
   }
 
   #homeNodeAfter(name: string, change: Omit<HomeNodeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {

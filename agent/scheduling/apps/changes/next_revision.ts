@@ -19,7 +19,7 @@ import { changesBetween, isNoChange } from "../core/plan.ts";
 import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
 import { isSameBackups, withBackups } from "../core/service_groups.ts";
 import { desiredReplicas } from "../core/situation.ts";
-import { isStoppedInPlace, observe } from "../core/problems.ts";
+import { isLeftStopped, isStoppedInPlace, observe } from "../core/problems.ts";
 import { type Author, checkReleases } from "../home_node/token_changes.ts";
 import { checkEntry } from "../managed_directories/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
@@ -79,7 +79,8 @@ export function nextRevision(
   for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
     const isLost = isStoppedInPlace(id, observed) && !observed.instances.get(id)?.isLive;
     const isStarted = next.isStarted?.(release.service!.name);
-    if (isLost && isStarted) ended.add(id);
+    // Also replace a replica that a failed update has left stopped, so that a rollout checks whether it works.
+    if (isStarted && (isLost || isLeftStopped(id, observed))) ended.add(id);
     const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));
     if (staysFailed && current?.rollout?.servingIds.includes(id)) ended.delete(id);
   }

@@ -32,6 +32,7 @@ import type { ChoiceRequest, ImageChoice } from "../image_choice.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { DataGuard } from "../origins/mod.ts";
 import type { DataImages } from "../backups/data_images.ts";
+import type { DataHistory, LaterDataConsent } from "../data_history.ts";
 import type { Preflight } from "../preflight.ts";
 import type { ExternalVolumesOptions } from "./external_volumes.ts";
 
@@ -57,6 +58,7 @@ export interface AppChangesOptions
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
   dataImages: Pick<DataImages, "noteRemoval" | "requireNamed" | "leftStopped">;
+  dataHistory: Pick<DataHistory, "check" | "note">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
@@ -67,7 +69,7 @@ export interface AppChangesOptions
 }
 
 /** Options for changes of an application. A dry run returns the plan, but changes nothing. */
-export interface ChangeOptions extends OnBehalf {
+export interface ChangeOptions extends OnBehalf, LaterDataConsent {
   signal?: AbortSignal;
   isDryRun?: boolean;
   /**

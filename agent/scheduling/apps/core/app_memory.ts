@@ -23,9 +23,14 @@ export interface StartFailure {
   count: number;
   /** Whether the error is non-retryable. */
   isFinal: boolean;
+  /** Whether the replica's program had started in one of the failed attempts. */
+  hasRun?: boolean;
   /** Earliest time at which the rollout step is tried again, in milliseconds since the epoch. */
   retryMs: number;
 }
+
+/** Why one attempt at a rollout step has failed. */
+export type StepFailure = Pick<StartFailure, "reason" | "isFinal" | "hasRun">;
 
 /**
  * Observations about an application, made by the node that controls it: for how long conditions have held, and which steps are
@@ -176,7 +181,7 @@ export class AppMemory {
   /**
    * Records the result of a rollout step, such as starting a replica. `failure` is absent after a success.
    */
-  done(step: string, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
+  done(step: string, nowMs: number, failure?: StepFailure): void {
     this.#busy.delete(step);
     this.release(step);
     if (failure === undefined && !/^(pull|start) /.test(step)) return void this.#failures.delete(step);
@@ -186,7 +191,8 @@ export class AppMemory {
     }
     const count = (this.#failures.get(step)?.count ?? 0) + 1;
     const retryMs = nowMs + backoffMs(count - 1, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
-    this.#failures.set(step, { ...failure, count, retryMs });
+    const hasRun = failure.hasRun || this.#failures.get(step)?.hasRun;
+    this.#failures.set(step, { ...failure, hasRun, count, retryMs });
   }
 
   /** Reports whether a rollout step that pulls an image or starts a replica has succeeded. */

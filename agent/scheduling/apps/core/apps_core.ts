@@ -1,7 +1,7 @@
 import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
-import { AppMemory } from "./app_memory.ts";
+import { AppMemory, type StepFailure } from "./app_memory.ts";
 import {
   ARRIVAL_MS,
   FEW_NODES,
@@ -110,7 +110,7 @@ export class AppsCore {
   /**
    * Records the result of a step of an application's rollout or removal. `failure` is absent after a success.
    */
-  done({ application, key }: AppEffect, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
+  done({ application, key }: AppEffect, nowMs: number, failure?: StepFailure): void {
     this.#memories.get(application)?.done(key, nowMs, failure);
     this.changed(application);
   }

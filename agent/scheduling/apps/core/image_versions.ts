@@ -1,5 +1,6 @@
 /** Decides which version of an image tag a service runs. See docs/explanations/applications.md. */
 
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
   ImageVersion,
   Service,
@@ -7,11 +8,40 @@ import type {
   ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 
+/** Number of hexadecimal digits of an image digest that messages show. */
+const SHORT_DIGEST = 12;
+
 /** What an application knows about one image tag: the digest in use, and the last pull. */
 export type KnownVersion = Omit<ImageVersion, "$typeName">;
 
 /** The image name and digest that a service runs. */
 export type RunImage = Omit<ServiceImage, "$typeName">;
+
+/** Returns the image of a service's template or spawn request. */
+export function imageOf(service: string, { imageRef, imageDigest }: VmSpawnRequest): RunImage {
+  return { service, imageRef, digest: imageDigest || (imageRef.split("@").at(1) ?? "") };
+}
+
+/** Compares images by digest, or by name if a digest is unknown, as it is until a service has started. */
+export function isSameImage(a: RunImage, b: RunImage): boolean {
+  return a.digest === "" || b.digest === "" ? a.imageRef === b.imageRef : a.digest === b.digest;
+}
+
+/**
+ * Returns whether a service uses the same image as it does in the list `recorded`. If the list lacks the
+ * service, because it is new or renamed, the image of any listed service counts.
+ */
+export function isRecorded(image: RunImage, recorded: readonly RunImage[]): boolean {
+  const own = recorded.filter(({ service }) => service === image.service);
+  return (own.length > 0 ? own : recorded).some((each) => isSameImage(each, image));
+}
+
+/** Returns the names of two different images for a message, with short digests if they have the same tag. */
+export function imageNames(a: RunImage, b: RunImage): string[] {
+  return [a, b].map(({ imageRef, digest }) =>
+    a.imageRef === b.imageRef ? `${imageRef} (${digest.split(":").at(-1)!.slice(0, SHORT_DIGEST)})` : imageRef
+  );
+}
 
 /**
  * Returns the image of each enabled service whose digest is known. If a service has several releases, the
@@ -48,7 +78,7 @@ export function isPullDue(
  * for this tag, or the last known digest. Returns "" if the first replica's node must resolve the tag.
  */
 export function keptDigest(
-  { name, template }: Service,
+  { name, template }: Pick<Service, "name" | "template">,
   { before, known }: { before: readonly Service[]; known?: KnownVersion },
 ): string {
   if (known?.isPending) return known.digest;

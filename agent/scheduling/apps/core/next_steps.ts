@@ -13,6 +13,7 @@ import { isPartial, numberOf } from "../../../cluster/state/core/revision_key.ts
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
 import { hasReason } from "../../../spec/state_reasons.ts";
+import { replicasToStop } from "./changed_data.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -84,6 +85,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
     suspendedIds: before?.suspendedIds,
+    leftStoppedIds: before?.leftStoppedIds,
     failedIds: before?.failedIds,
     ...before?.phase !== "done" && { addedIds: before?.addedIds, drainedIds: before?.drainedIds },
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
@@ -292,7 +294,8 @@ function keep(
   } else if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
   } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
-    steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
+    const leftStoppedIds = rollout.leftStoppedIds.filter((id) => suspendedIds.includes(id));
+    steps.push({ kind: "write", rollout: { ...rollout, suspendedIds, leftStoppedIds } });
   } else if (failedIds.join() !== rollout.failedIds.join()) {
     steps.push({ kind: "write", rollout: { ...rollout, failedIds } });
   } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
@@ -410,21 +413,26 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 /**
  * Returns the step that marks a rollout as failed. New replicas that are running with persistent data must be
  * kept rather than rolled back. While it is still unclear which replicas those are, returns no step for a
- * limited time.
+ * limited time. A new image that has started on data and crashes is left stopped.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;
   if (isUndecided(situation) && !memory.hasHeld("undecided", UNDECIDED_MS, nowMs)) return [];
   const kept = keptReplicas(situation);
   const { rollout = situation.rollout, partial } = kept.length > 0 ? partialRevision(situation, kept) : {};
+  const stoppedIds = partial === undefined ? [] : replicasToStop(situation, partial).map((each) => each.id);
   const name = release.service!.name;
   const problem = `replica ${slot} of "${name}": ${reason}`;
   const failures = withFailure(rollout.failures, revision, problem);
   return [{
     kind: "write",
     partial,
+    crashing: stoppedIds.flatMap((id) => instances.get(id) ?? []),
     rollout: create(AppRolloutSchema, {
       ...rollout,
+      servingIds: [...new Set([...rollout.servingIds, ...stoppedIds])],
+      suspendedIds: [...rollout.suspendedIds, ...stoppedIds],
+      leftStoppedIds: [...rollout.leftStoppedIds, ...stoppedIds],
       phase: "failed",
       problem,
       failures,

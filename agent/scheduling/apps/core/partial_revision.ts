@@ -1,7 +1,7 @@
 /**
  * Decides what is kept of an update that has failed or was abandoned. A running new replica with data may be
  * migrating that data, or may already have done so. Then neither stopping it nor returning to the old version
- * is safe.
+ * is safe. Nor is it safe to return once a new image has started on the data and exited (changed_data.ts).
  *
  * Such services, together with the old versions of the other services, form a partial revision, which becomes
  * the serving revision. Failovers, repairs and later updates then all start from what is actually running.
@@ -23,13 +23,21 @@ import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { conflicts } from "../../placement/uniqueness.ts";
 import { applicationAddresses } from "../check_application.ts";
+import { dataChanges } from "./changed_data.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareData, shareFiles, sharesMounts } from "./start_plan.ts";
 
-/** Returns the new replicas that are running with writable data, or were when their node last reported. */
+/** Returns the new replicas that are not rolled back: they run with writable data, or may have changed it. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
+  const running = runningWriters(situation);
+  const changers = dataChanges(situation).map(({ replica }) => replica);
+  return [...running, ...changers.filter(({ id }) => !running.some((each) => each.id === id))];
+}
+
+/** Returns the new replicas that are running with writable data, or were when their node last reported. */
+function runningWriters(situation: Situation): DesiredReplica[] {
   return dataWriters(situation).filter(({ id }) => {
     const workload = situation.instances.get(id)?.workload;
     if (workload === undefined || situation.isStopped(id)) return false;
@@ -50,8 +58,10 @@ export function isUndecided(situation: Situation): boolean {
   // Use `filter` instead of `some`, which would stop at the first match. `memory.isUpFor` must be called for
   // every replica each time, or it forgets how long that replica has been up.
   return dataWriters(situation).filter((replica) => {
-    if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
     const instance = instances.get(replica.id);
+    // The node is still removing the container of a failed start.
+    if (instance?.isLive && memory.failureOf(`start ${replica.id}`)?.hasRun) return true;
+    if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
     if (instance === undefined) {
       return memory.isBusy(`start ${replica.id}`) || memory.hasDone(`start ${replica.id}`);
     }
@@ -182,8 +192,8 @@ function dataWriters(situation: Situation): DesiredReplica[] {
 
 /**
  * Returns the names of the services that keep their new version after a failed update. These are the services
- * of the new replicas that keep running (`kept`), and the services tied to them by a shared network, data,
- * address or new dependency.
+ * of the new replicas in `kept`, and the services tied to them by a shared network, data, address or new
+ * dependency.
  */
 function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
   const { application, target, serving, instances } = situation;
@@ -195,7 +205,10 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     (replicas.get(name) ?? []).every((each) => failureOf(situation, each) === undefined);
   const isWaiting = (name: string) =>
     isIntact(name) && !replicas.get(name)?.some(({ id }) => instances.has(id));
-  const names = new Set(kept.map(({ release }) => release.service!.name));
+  const names = new Set([
+    ...kept.map(({ release }) => release.service!.name),
+    ...dataChanges(situation).flatMap(({ outdated }) => outdated),
+  ]);
   // This loop adds services to `names`, and then visits the added ones too.
   for (const name of names) {
     const own = after.get(name);

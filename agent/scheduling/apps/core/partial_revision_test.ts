@@ -38,8 +38,7 @@ Deno.test("a failed update keeps what runs with data, and undoes the rest", () =
     ["voter", "v2", "voter"],
     ["v2", "crash", "v2"],
     ["slow", "crash", "slow"],
-    ["crash", "exit", "v1"],
-    ["exit", "v2", "v1"],
+    ["missing", "v2", "v1"],
   ];
   for (const [db, web, kept] of cases) {
     const bench = after(shop("v1"), shop(db, web));
@@ -56,7 +55,9 @@ Deno.test("a failed update keeps what runs with data, and undoes the rest", () =
 });
 
 Deno.test("a removed service never runs beside one that has its data under another name", () => {
-  for (const [tag, survivor] of [["v2", "new.1 v2"], ["sick", "new.1 sick"], ["exit", "old.1 v1"]]) {
+  for (
+    const [tag, survivor] of [["v2", "new.1 v2"], ["sick", "new.1 sick"], ["missing", "old.1 v1"], ["exit"]]
+  ) {
     const bench = after({ old: { image: "db:v1", volume: "before" } });
     const revision = bench.revisions.get(bench.deploy({ new: { image: `db:${tag}`, volume: "after" } }))!;
     revision.sharedData = [create(SharedDataSchema, { service: "new", earlierService: "old" })];
@@ -64,7 +65,7 @@ Deno.test("a removed service never runs beside one that has its data under anoth
       bench.advance(100);
       assert(bench.running.length <= 1, `${tag}: ${bench.running}`);
     }
-    assert.deepEqual(bench.running, [survivor]);
+    assert.deepEqual(bench.running, survivor === undefined ? [] : [survivor]);
   }
 });
 
@@ -86,7 +87,8 @@ Deno.test("a new replica with data is kept while its node is unreachable", () =>
 Deno.test("the next update leaves a kept replica alone, or returns to it if it fails", () => {
   const versions = [shop("v1"), shop("v2", "crash")];
   assert.deepEqual(after(...versions, shop("v2", "v2")).log, ["start web.1 v2", "stop web.1 v1"]);
-  assert.deepEqual(after(...versions, shop("exit")).running, ["db.1 v2", "web.1 v1"]);
+  const misconfigured = { ...shop("v2"), db: { ...shop("v2").db, command: "exit" } };
+  assert.deepEqual(after(...versions, misconfigured).running, ["db.1 v2", "web.1 v1"]);
 });
 
 Deno.test("an update that replaces one under way and fails does not downgrade its data", () => {

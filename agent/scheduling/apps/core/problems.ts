@@ -27,6 +27,8 @@ export interface Observed {
   completedIds: readonly string[];
   /** Ids of the replicas that an operator had stopped when they were last seen. */
   suspendedIds?: readonly string[];
+  /** Ids of the stopped replicas that a failed update, and not an operator, has stopped. */
+  leftStoppedIds?: readonly string[];
   /** New replicas that receive requests during a rolling update or its rollback. */
   addedIds?: readonly string[];
 }
@@ -43,7 +45,7 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       };
     }
     const unavailable = unavailableIds({ service, replicaIds }, observed);
-    const absent = unavailable.filter((id) => !isStoppedInPlace(id, observed));
+    const absent = unavailable.filter((id) => !isStoppedInPlace(id, observed) || isLeftStopped(id, observed));
     if (absent.length > 0) {
       const isTotal = unavailable.length === replicaIds.length;
       const lastResort = isTotal &&
@@ -51,7 +53,8 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       if (lastResort) return lastResort;
       const instance = observed.instances.get(absent[0]);
       const node = nodes.at(replicaIds.indexOf(absent[0]));
-      const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
+      const absence = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
+      const reason = isLeftStopped(absent[0], observed) ? "a failed update has left it stopped" : absence;
       // Whether the replica may still be serving although its node's agent does not respond. A workload with
       // mirrored volumes keeps running without the agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
@@ -143,6 +146,11 @@ export function isStoppedInPlace(
   return instance === undefined ? suspendedIds.includes(id) : instance.workload.status === "stopped";
 }
 
+/** Reports whether a failed update has left a replica stopped, and nobody has started it since. */
+export function isLeftStopped(id: string, observed: Observed): boolean {
+  return observed.leftStoppedIds?.includes(id) === true && isStoppedInPlace(id, observed);
+}
+
 /** Combines an application's instances and its latest rollout into the observed state of its replicas. */
 export function observe(instances: readonly ListedInstance[], rollout: AppRollout | undefined): Observed {
   const { completedIds = [], suspendedIds } = rollout ?? {};
@@ -150,6 +158,7 @@ export function observe(instances: readonly ListedInstance[], rollout: AppRollou
     instances: new Map(instances.map((instance) => [instance.workload.id, instance])),
     completedIds,
     suspendedIds,
+    leftStoppedIds: rollout?.leftStoppedIds,
     addedIds: rollout?.phase === "done" ? [] : rollout?.addedIds,
   };
 }

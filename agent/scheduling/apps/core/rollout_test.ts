@@ -316,14 +316,14 @@ Deno.test("a replica with volumes stops before its successor starts, and returns
   bench.advance(SETTLED_MS);
   assert.deepEqual(bench.log, ["pull db.1 v2", "halt db.1 v1", "start db.1 v2", "stop db.1 v1"]);
   bench.log.length = 0;
-  bench.deploy({ db: { image: "db:exit", volume: "data" }, web: { image: "web:v1" } });
+  bench.deploy({ db: { image: "db:v2", volume: "data", command: "exit" }, web: { image: "web:v1" } });
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v2", "web.1 v1"]]);
   assert.deepEqual(bench.log, [
-    "pull db.1 exit",
+    "pull db.1 v2",
     "halt db.1 v2",
-    "start db.1 exit",
-    "stop db.1 exit",
+    "start db.1 v2",
+    "stop db.1 v2",
     "start db.1 v2",
   ]);
   const db = bench.instances.values().find(({ workload }) => workload.sourceRequest!.mounts.length > 0)!;
@@ -335,7 +335,7 @@ Deno.test("a failed update does not pin a service to the node that once had its 
   for (const outcome of ["missing", "updated", "moved"]) {
     const bench = deployed({ db: { image: "db:v1", volume } });
     bench.controller = "n2";
-    bench.deploy({ db: { image: "db:exit", volume } });
+    bench.deploy({ db: { image: "db:v1", volume, command: "exit" } });
     bench.advance(SETTLED_MS);
     const [[id, instance]] = bench.instances;
     assert.deepEqual([bench.phase, instance.nodeId], ["failed", "n1"]);
@@ -351,14 +351,14 @@ Deno.test("a failed update does not pin a service to the node that once had its 
 });
 
 Deno.test("an update and its rollback follow volumes that have moved off a live node meanwhile", () => {
-  for (const [image, running] of [["db:v2", "db.1 v2"], ["db:exit", "db.1 v1"]]) {
+  for (const [image, running, command] of [["db:v2", "db.1 v2"], ["db:v1", "db.1 v1", "exit"]]) {
     const bench = deployed({ db: { image: "db:v1", volume: "data" } });
     bench.dataOn = "n1";
     bench.check = () => {
       // A mirror takes over while the old replica is halted.
       if (bench.log.includes("halt db.1 v1")) bench.dataOn = "n3";
     };
-    bench.deploy({ db: { image, volume: "data" } });
+    bench.deploy({ db: { image, volume: "data", command } });
     bench.advance(SETTLED_MS);
     const nodes = Array.from(bench.instances.values(), ({ nodeId }) => nodeId);
     assert.deepEqual([bench.running, nodes], [[running], ["n3"]]);
@@ -372,15 +372,10 @@ function mirror(bench: AppBench): void {
 }
 
 Deno.test("the old replica gets the mirrors of a node that fails during an update", () => {
-  const mounts = [{ type: "volume", source: "data", target: "/data" }];
-  const db = (image: string) => ({
-    image,
-    template: { imageRef: image, mounts },
-  });
-  const bench = deployed({ db: db("db:v1") });
+  const bench = deployed({ db: { image: "db:v1", volume: "data" } });
   mirror(bench);
   bench.controller = "n2";
-  bench.deploy({ db: db("db:slow") });
+  bench.deploy({ db: { image: "db:v1", volume: "data", command: "slow" } });
   bench.advance(2_000);
   const [[id, instance]] = bench.instances;
   instance.workload.status = "backing-off"; // one that runs would be kept
@@ -400,10 +395,11 @@ Deno.test("the old replica gets the mirrors of a node that fails during an updat
     bench.changed();
     bench.advance(2 * MAX_RETRY_MS);
   }
-  assert.deepEqual([bench.running, [...bench.instances.values()][0].nodeId], [["db.1 v1"], "n3"]);
+  const [{ nodeId, workload }] = bench.instances.values();
+  assert.deepEqual([bench.running, workload.sourceRequest!.args, nodeId], [["db.1 v1"], [], "n3"]);
 });
 
-/** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the new one has not started. */
+/** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the node may have started the new one. */
 function interruptedUpdate({ isMirrored = true, isDeclared = false } = {}): AppBench {
   const mounts = isDeclared ? [] : [{ type: "volume", source: "data", target: "/data" }];
   const db = (image: string) => ({
@@ -433,7 +429,7 @@ Deno.test("mirrors take over also if their primary fails while no replica has th
     bench.advance(MISSING_MS - 1_000);
     assert.deepEqual([bench.running, bench.dataOn], [[], "n1"]);
     bench.advance(600_000);
-    assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", ["db.1 v1"], "n2"]);
+    assert.deepEqual([bench.phase, bench.running, bench.dataOn], ["failed", ["db.1 v2"], "n2"]);
   }
 });
 
@@ -476,7 +472,7 @@ Deno.test("a replica whose volumes have no mirrors starts soon after their node 
     assert.deepEqual(bench.running, []);
     bench.down.delete("n1");
     bench.advance(SWEEP_MS + 1_000);
-    assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n1"]);
+    assert.deepEqual([bench.running, bench.dataOn], [["db.1 v2"], "n1"]);
   }
 });
 
@@ -573,7 +569,7 @@ Deno.test("a node leaves a newer rollout to its writer while the desired revisio
 Deno.test("an outdated rollback does not take the volume from a replica of a newer revision", () => {
   const db = (tag: string) => ({ db: { image: `db:${tag}`, volume: "data" } });
   const bench = deployed(db("v1"));
-  bench.deploy(db("exit"));
+  bench.deploy({ db: { ...db("v1").db, command: "exit" } });
   bench.advance(SETTLED_MS);
   const { app, latest } = bench;
   bench.deploy(db("slow"));

@@ -70,7 +70,7 @@ Deno.test("a failed update of a stateful set goes no further, also if it is repe
   }
   assert.deepEqual(bench.log.filter((step) => step.startsWith("halt")), ["halt a.1 slow"]);
   bench.deploy(members("etcd:v2", { c: { image: "etcd:exit" } }));
-  ends(bench, "failed", ["a.1 v2", "b.1 v2", "c.1 slow"]);
+  ends(bench, "failed", ["a.1 v2", "b.1 v2"]);
   bench.deploy(members("etcd:slow"));
   ends(bench, "done", all("slow"));
 });

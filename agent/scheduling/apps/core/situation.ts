@@ -108,9 +108,15 @@ export type AppStep =
   /**
    * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the
    * failure, whose last log lines are stored too. `partial` is a revision to store first, under the key
-   * `rollout.serving`.
+   * `rollout.serving`. `crashing` are replicas to stop in place before that.
    */
-  | { kind: "write"; rollout: AppRollout; logsOf?: string; partial?: AppRevision }
+  | {
+    kind: "write";
+    rollout: AppRollout;
+    logsOf?: string;
+    partial?: AppRevision;
+    crashing?: ListedInstance[];
+  }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }
   /**

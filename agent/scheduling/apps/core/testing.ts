@@ -35,19 +35,23 @@ const RESCHEDULE_MS = 2_000;
 /**
  * Test services by name. The image tag determines how a service's replicas behave; see {@linkcode AppBench}.
  */
-export type Services = Record<string, { image: string; volume?: string } & Record<string, unknown>>;
+export type Services = Record<
+  string,
+  { image: string; volume?: string; command?: string } & Record<string, unknown>
+>;
 
 /** Converts services from the short form used in tests to protobuf messages. */
 export function servicesOf(services: Services): Service[] {
-  return Object.entries(services).map(([name, { image, volume, ...rest }]) => {
+  return Object.entries(services).map(([name, { image, volume, command, ...rest }]) => {
     const mounts = volume === undefined ? [] : [{ type: "volume", source: volume, target: "/data" }];
-    return fromJson(ServiceSchema, { name, template: { imageRef: image, mounts }, ...rest } as JsonValue);
+    const template = { imageRef: image, mounts, args: command === undefined ? [] : [command] };
+    return fromJson(ServiceSchema, { name, template, ...rest } as JsonValue);
   });
 }
 
 /**
  * Simulation of an application on several nodes in virtual time, controlled by real {@linkcode AppsCore} instances. Replicas become
- * healthy soon after their start, except with these image tags:
+ * healthy soon after their start, except with these image tags or commands:
  *
  * - `exit`: fails at once, and is not restarted
  * - `crash`: exits after each start, and is restarted with backoff
@@ -263,6 +267,7 @@ export class AppBench implements AppsView {
       case "halt":
         return this.#end(step.id, done);
       case "write":
+        for (const { workload } of step.crashing ?? []) workload.status = "stopped";
         if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };
         return done();
@@ -280,7 +285,7 @@ export class AppBench implements AppsView {
     { id, request, generation, to, lostNodeId }: AppEffect["step"] & { kind: "start" },
     done: (failure?: { reason: string; isFinal: boolean }) => void,
   ): void {
-    const tag = request.imageRef.split(":")[1];
+    const tag = request.args.at(0) ?? request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
     if (this.instances.size >= this.capacity) return done({ reason: "no room", isFinal: false });
     if (lostNodeId !== undefined) this.dataOn = this.#pick();
@@ -298,7 +303,10 @@ export class AppBench implements AppsView {
     const set = (init: Omit<Partial<WorkloadState>, "$typeName">) => {
       if (this.stopped.has(id)) return;
       const current = this.instances.get(id);
-      if (current !== undefined && (!current.isLive || current.workload.status === "stopping")) return;
+      if (
+        current !== undefined &&
+        (!current.isLive || ["stopping", "stopped"].includes(current.workload.status))
+      ) return;
       if (init.health === "healthy") request.replica!.healthIsOptional = false;
       const workload = create(WorkloadStateSchema, { ...base, startedAtMs: BigInt(this.nowMs), ...init });
       this.instances.set(id, { nodeId, nodeName: nodeId, isSelf: false, isLive: true, workload });
@@ -310,6 +318,7 @@ export class AppBench implements AppsView {
     const isChecked = !["plain", "initial"].includes(tag);
     const pullMs = tag === "large" ? PULL_MS : 0;
     const run = (restarts: number) => {
+      if (this.latest?.value.suspendedIds.includes(id)) return;
       if (tag === "needy" && this.#isHealthy("db")) {
         return set({ status: "running", health: "healthy", restarts });
       }

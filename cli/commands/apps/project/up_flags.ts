@@ -48,7 +48,7 @@ export async function projectForUp(
 
 /**
  * Changes a project to build only the images that the cluster lacks. For the other images, the services use
- * the cluster's latest build.
+ * the deployed build, or the user's own newer one.
  */
 export async function withExistingBuilds(project: ComposeApplication, api: Api): Promise<ComposeApplication> {
   const { application } = project;
