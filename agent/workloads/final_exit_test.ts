@@ -1,28 +1,30 @@
 import assert from "node:assert/strict";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
+
+type Fields = Exclude<Parameters<typeof request>[0], VmSpawnRequest | undefined>;
 
 const REPLICA = { application: "shop", service: "import", slot: 1, slotId: "shop.import/1" };
 const MIRRORED = { volumeCopies: 2, mounts: [{ type: "volume", source: "data", target: "/data" }] };
 
-function replica(fields: Parameters<typeof request>[0] = {}): ReturnType<typeof request> {
+function replica(fields: Fields = {}): VmSpawnRequest {
   return request({ ports: {}, replica: { ...REPLICA, exitIsFinal: true }, ...fields });
 }
 
 Deno.test("only the program's own exit is final for a replica without a restart policy", async () => {
-  const table: [string, Parameters<typeof request>[0], (engine: MemoryEngine, id: string) => void, string][] =
-    [
-      ["a failure", {}, (engine, id) => engine.exit(id, 1), "failed"],
-      ["a success", {}, (engine, id) => engine.exit(id, 0), "completed"],
-      ["a killed child", {}, (engine, id) => engine.exit(id, 137), "failed"],
-      ["its own memory limit", MIRRORED, (engine, id) => engine.oom(id), "failed"],
-      ["a failure on mirrors", MIRRORED, (engine, id) => engine.exit(id, 1), "failed"],
-      ["the node's memory", {}, (engine, id) => engine.oom(id, "node"), "running"],
-      ["a dead shim", {}, (engine, id) => engine.loseTask(id), "running"],
-      ["an expired lease", MIRRORED, (engine, id) => engine.exit(id, 137), "running"],
-      ["a policy", { restart: "on-failure" }, (engine, id) => engine.exit(id, 1), "running"],
-      ["a spawned workload", { replica: undefined }, (engine, id) => engine.exit(id, 1), "running"],
-    ];
+  const table: [string, Fields, (engine: MemoryEngine, id: string) => void, string][] = [
+    ["a failure", {}, (engine, id) => engine.exit(id, 1), "failed"],
+    ["a success", {}, (engine, id) => engine.exit(id, 0), "completed"],
+    ["a killed child", {}, (engine, id) => engine.exit(id, 137), "failed"],
+    ["its own memory limit", MIRRORED, (engine, id) => engine.oom(id), "failed"],
+    ["a failure on mirrors", MIRRORED, (engine, id) => engine.exit(id, 1), "failed"],
+    ["the node's memory", {}, (engine, id) => engine.oom(id, "node"), "running"],
+    ["a dead shim", {}, (engine, id) => engine.loseTask(id), "running"],
+    ["an expired lease", MIRRORED, (engine, id) => engine.exit(id, 137), "running"],
+    ["a policy", { restart: "on-failure" }, (engine, id) => engine.exit(id, 1), "running"],
+    ["a spawned workload", { replica: undefined }, (engine, id) => engine.exit(id, 1), "running"],
+  ];
   for (const [cause, fields, end, phase] of table) {
     const { manager, engine, clock } = await startManager();
     await using _manager = manager;
