@@ -84,7 +84,8 @@ export const MAX_DNS_SERVERS = 3;
 /** Maximum number of DNS search domains, and of additional groups, of a workload. */
 export const MAX_NAMES = 32;
 
-const ENV_KEY = /^[^\s=\p{Cc}]{1,256}$/u;
+/** The name of a variable. It may have spaces between its words, as the settings of .NET programs do. */
+const ENV_KEY = /^(?! )([^\s=\p{Cc}]| ){1,256}(?<! )$/u;
 /** `user[:group]`, each by name or number. */
 const USER = /^[^\s:\p{Cc}]{1,64}(:[^\s:\p{Cc}]{1,64})?$/u;
 const GROUP = /^[^\s:\p{Cc}]{1,64}$/u;
@@ -179,7 +180,7 @@ export function parseEnv(env: readonly string[]): string[] {
       throw invalid(
         `env[${index}]`,
         key,
-        "a key is 1 to 256 characters without spaces and control characters",
+        "a key is 1 to 256 characters without control characters, and without a space at either end",
       );
     }
     if (seen.has(key)) throw invalid(`env[${index}]`, key, "the key is listed twice");

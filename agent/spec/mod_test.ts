@@ -502,7 +502,7 @@ Deno.test("errors about the environment never show a value", () => {
   const secret = "s3cret";
   const cases = [
     [secret],
-    [`A B=${secret}`],
+    [`A =${secret}`],
     [`A=${secret}\0`],
     [`A=${secret}`, `A=${secret}`],
     [`=${secret}`],

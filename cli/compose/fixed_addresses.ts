@@ -3,34 +3,36 @@
  * setting relies on that address.
  */
 
+import { resolve } from "node:path";
 import { printable } from "../output/mod.ts";
 import type { ReadService } from "./dependencies.ts";
+import { mountedSettings, type Setting } from "./mounted_settings.ts";
+import type { Project } from "./service/service_draft.ts";
 import { entriesOf, entryOf, invalid, itemsOf, type Mapping, textOf, type Value } from "./value.ts";
 
 /** Compose keys with which a service asks for a fixed IP address in a network. */
 export const ADDRESS_KEYS = ["ipv4_address", "ipv6_address"];
 
-/** A configuration value that is passed to a service, with the Compose key that defines it. */
-interface Setting {
-  path: string;
-  text: string;
-}
-
 /**
- * Throws `UsageError` if a setting of the project relies on a fixed service address, gateway address or
+ * Throws `UsageError` if a setting of the project, or a configuration file that it mounts, relies on a fixed service address, gateway address or
  * subnet.
  */
-export function refuseNamedAddresses(services: readonly ReadService[], model: Mapping): void {
+export function refuseNamedAddresses(services: readonly ReadService[], project: Project): void {
+  const { model } = project;
   const fixed = services.flatMap((service) => fixedAddressesOf(service, model));
   if (fixed.length === 0) return;
   const settings = [...services.flatMap(settingsOfService), ...settingsIn(entryOf(model, "configs"))];
+  const files = settingsInFiles(project);
   for (const { value, instead } of fixed) {
     const address = textOf(value);
-    const user = settings.find(({ text }) => namesAddress(text, address));
+    const user = [...settings, ...files].find(({ text }) => namesAddress(text, address));
     if (user === undefined) continue;
     const reason = `fixed IP addresses are not supported, but ${printable(user.path)} relies on ${
       printable(address)
     }`;
+    if (files.includes(user)) {
+      throw invalid(value, `${reason}; ${instead}, or remove this key if nothing needs it`);
+    }
     throw invalid(value, `${reason}; ${/\.dns($|\[)/.test(user.path) ? INSTEAD_OF_DNS : instead}`);
   }
 }
@@ -69,6 +71,20 @@ function settingsOfService({ section, service }: ReadService): Setting[] {
     text,
   }));
   return [...own, ...variables];
+}
+
+/** Reads only inside the project's directory, because other files need the user's consent. */
+function settingsInFiles({ model, localMounts, reaches }: Project): Setting[] {
+  const configs = [...entriesOf(entryOf(model, "configs")).values()].flatMap((each) =>
+    entryOf(each, "file") ?? []
+  );
+  const paths = [
+    ...localMounts.map(({ path }) => path),
+    ...configs.map((file) => resolve(file.source.folder, textOf(file))).filter((path) =>
+      reaches.readFiles.has(path)
+    ),
+  ];
+  return [...new Set(paths)].filter((path) => reaches.isInProject(path)).flatMap(mountedSettings);
 }
 
 function settingsIn(value: Value | undefined): Setting[] {

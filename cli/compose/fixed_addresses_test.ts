@@ -42,3 +42,24 @@ Deno.test("a network is refused if it would lack its addresses or protections", 
     ] as const
   ) assert.match(await errorOf(project({ network })), message);
 });
+
+Deno.test("a fixed address is refused if a mounted configuration file names it", async () => {
+  const upstream = "proxy_pass http://10.5.0.2:80;";
+  const withConfig = project({ web: "configs: [site]" });
+  withConfig["compose.yaml"] += "\n      configs: {site: {file: ./nginx/site.conf}}";
+  const mounting = ["./nginx:/etc/nginx", "./nginx/site.conf:/site.conf:ro"]
+    .map((mount) => project({ web: `volumes: ["${mount}"]` }));
+  for (const files of [...mounting, withConfig]) {
+    assert.match(
+      await errorOf({ ...files, "nginx/site.conf": upstream }),
+      /ipv4_address: .*nginx\/site\.conf relies on 10\.5\.0\.2; use the name db instead/,
+    );
+  }
+
+  const { noteTexts } = await readFiles({
+    ...project({ web: 'volumes: [".:/app:ro"]' }),
+    "nginx/site.conf": `# ${upstream}\nproxy_pass http://db; # was 10.5.0.2`,
+    "nginx/access.log": "10.5.0.2 GET /",
+  });
+  assert.match(noteTexts.join("\n"), /ipv4_address: it has no effect/);
+});

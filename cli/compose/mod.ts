@@ -77,7 +77,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   useBuiltImages(services, name);
   const orderedBuilds = withBaseTags(builds, { services, reaches });
   linkNetworks(services);
-  refuseNamedAddresses(services, model);
+  refuseNamedAddresses(services, project);
   linkServices(services);
   shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));

@@ -135,7 +135,8 @@ Deno.test("an environment entry is KEY=value or KEY", () => {
   assert.equal(parseEnvEntry("A"), "A");
   assert.equal(parseEnvEntry("A=b=c"), "A=b=c");
   assert.equal(parseEnvEntry("A="), "A=");
-  for (const text of ["", "=b", "A B=c", "A B", "A=\0"]) {
+  assert.equal(parseEnvEntry("A B=c"), "A B=c");
+  for (const text of ["", "=b", "A =c", "A B", "A=\0"]) {
     assert.throws(() => parseEnvEntry(text), Error, JSON.stringify(text));
   }
 });

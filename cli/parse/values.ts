@@ -112,7 +112,7 @@ export function parseMemoryMib(text: string): number {
  */
 export function parseEnvEntry(text: string): string {
   const key = text.split("=", 1)[0];
-  if (!/^[^\s=\0]+$/.test(key)) {
+  if (!/^[^\s=\0]+( +[^\s=\0]+)*$/.test(key) || (key === text && key.includes(" "))) {
     throw new Error(`"${printable(key)}" is not the name of an environment variable`);
   }
   if (text.includes("\0")) throw new Error(`the value of ${key} contains a NUL`);

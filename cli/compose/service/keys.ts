@@ -412,6 +412,12 @@ function wordsOf(value: Value, notes: Notes): string[] {
   return words;
 }
 
+/**
+ * Matches the variable names that result from `NAME = VALUE`, `NAME: VALUE` or `export NAME=VALUE` in a list. No
+ * program reads a variable by such a name, in Docker either.
+ */
+const MISTYPED_ASSIGNMENT = /^ | $|: |^export |[^\S ]/;
+
 /** Reads `env_file` and `environment`. Variables in `environment` take precedence. */
 function readEnvironment(_: Value, { section, project, template }: ServiceDraft): void {
   const variables = new Map<string, string>();
@@ -426,7 +432,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
     for (const [name, text] of read) variables.set(name, text);
   }
   for (const [name, value] of own) {
-    if (/\s/.test(name)) {
+    if (/\s/.test(name) && (isNull(value) || MISTYPED_ASSIGNMENT.test(name))) {
       project.notes.action(value, "the variable is left out, because its name has a space; write NAME=VALUE");
       continue;
     }
