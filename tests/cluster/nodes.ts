@@ -26,6 +26,7 @@ import type { Scheduler } from "../../agent/scheduling/cron/scheduler.ts";
 import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
 import type { Registers } from "../../agent/storage/volumes/registers.ts";
 import { MemoryFence } from "../../agent/storage/volumes/testing.ts";
+import type { MirroredVolumes } from "../../agent/storage/volumes/mirrored_volumes.ts";
 import type { VolumeRecords } from "../../agent/storage/volumes/volume_records.ts";
 import { FakeProxy, FakeSleepGates } from "../../agent/workloads/testing.ts";
 import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
@@ -65,6 +66,7 @@ export interface TestNode extends AsyncDisposable {
 interface Handles {
   calls: ClusterCalls;
   placement: Placement;
+  mirrored: MirroredVolumes;
   registers: Registers;
   volumeRecords: VolumeRecords;
   scheduler: Scheduler;
@@ -242,6 +244,7 @@ export function handlesOf({ features }: RunningNode): Handles {
   return {
     calls: having<Handles>("answers").calls,
     placement: having("placer"),
+    mirrored: having<Handles>("mirrored").mirrored,
     registers,
     volumeRecords: registers.records,
     notifier: having<Handles>("notifier").notifier,

@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import { SMALL_DATA } from "../../agent/storage/mirrors/settings.ts";
 import { copiesOf, hasImage, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { untilRecordsAgree } from "./nodes.ts";
+import { clientOf, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("a volume with snapshots is a disk image that needs no other node", async ({ step }) => {
   await using shop = new MirroredShop();
@@ -104,5 +105,17 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
   await step("it becomes a plain folder again", async () => {
     await cli(`volume set ${VOLUME} --copies 1 --no-snapshots`);
     assert.deepEqual([hasImage(register()), shop.rows(primary)], [false, ["alone", "row"]]);
+  });
+
+  await step("a backup converts a plain folder, unless its owner has turned snapshots off", async () => {
+    const { mirrored } = primary.running;
+    assert.deepEqual([await mirrored.addSnapshots(VOLUME), hasImage(register())], [false, false]);
+
+    const mounts = [{ type: "volume", source: "big", target: "/data" }];
+    const request = { imageRef: "db:1", mounts, constraints: [`node.name=${primary.name}`] };
+    await clientOf(primary, ClusterService).spawn(request);
+    Deno.mkdirSync(`${primary.dataDir}/volumes/big/data`, { recursive: true });
+    assert(await mirrored.addSnapshots("big"));
+    assert(await mirrored.hasSnapshots("big"));
   });
 });

@@ -12,9 +12,10 @@ import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volu
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
-import { backUpDirectories, type Destination } from "./directory_backup.ts";
+import { backUpDirectories, type Destination, PauseTooLong } from "./directory_backup.ts";
 import type { Participant, Report } from "./lockstep.ts";
 import { MAX_PAUSED_WAIT_MS, MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
+import { remedyOverrun } from "./overruns.ts";
 import type { Restic } from "./restic.ts";
 
 /**
@@ -115,7 +116,10 @@ export async function backUpConsistently(
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
     kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });
   }
-  const { written, ...made } = await new Capture({ images, folders }, options).run();
+  const { written, ...made } = await new Capture({ images, folders }, options).run().catch(async (error) => {
+    if (!(error instanceof PauseTooLong)) throw error;
+    throw await remedyOverrun(error, { mirrors: volumes.copies.mirrors, signal });
+  });
   // Wait for the other nodes in this backup, which can take hours longer or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {

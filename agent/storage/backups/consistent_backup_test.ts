@@ -25,6 +25,8 @@ class Scene implements Disposable {
   /** The number of further snapshots that cannot be flushed, here and on another node. */
   busy = { own: 0, other: 0 };
   warnings: string[] = [];
+  /** The result of a conversion to a disk image. False means that the owner has turned snapshots off. */
+  convert = () => Promise.resolve(false);
   nowMs = Date.now();
   readonly broken = new AbortController();
   readonly lineage = { mountId: "first" };
@@ -61,6 +63,7 @@ class Scene implements Disposable {
     };
     const mirrors = {
       hasSnapshots: (name: string) => Promise.resolve(name === "image"),
+      addSnapshots: (name: string) => step(`convert ${name}`).then(this.convert),
       prepareSnapshots: () =>
         Promise.resolve({ ...snapshots, unflushed: this.busy.own-- > 0 ? ["image"] : [] }),
     };
@@ -183,4 +186,21 @@ Deno.test("a directory that was too large for a pause gets none until its passes
   }
   slowStep = /all of folder/;
   await at.backUp(["folder", "image"]);
+});
+
+Deno.test("a directory that is twice too large for a pause becomes a disk image", async () => {
+  using at = new Scene();
+  at.before = (step) => {
+    if (!step.endsWith("of folder") || !at.steps.includes("pause folder")) return;
+    at.nowMs += MAX_PAUSE_MS;
+    throw new RuntimeError("timeout", "the pause is over");
+  };
+  await assert.rejects(at.backUp(["folder"]), /for too long/);
+  assert(!at.steps.includes("convert folder"));
+
+  at.convert = () => Promise.reject(new Error("the disk is full"));
+  await assert.rejects(at.backUp(["folder"]), /could not be converted.*the disk is full/);
+  at.convert = () => Promise.resolve(true);
+  await assert.rejects(at.backUp(["folder"]), /the volume is now a disk image/);
+  assert.deepEqual(at.steps.slice(-2), ["resume all", "convert folder"]);
 });

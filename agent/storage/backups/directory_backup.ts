@@ -52,16 +52,22 @@ export interface DirectoryBackupOptions {
  * workloads may be paused.
  */
 export class PauseTooLong extends RuntimeError {
-  constructor(readonly volume: string, options?: ErrorOptions) {
+  /** Whether an earlier backup of the volume has failed in the same way, and none has succeeded since. */
+  readonly isRepeated: boolean;
+
+  constructor(
+    readonly volume: string,
+    { isRepeated = false, remedy = adviseSnapshots(volume), ...options }: ErrorOptions & {
+      isRepeated?: boolean;
+      remedy?: string;
+    } = {},
+  ) {
     const reason =
-      `it is a plain directory, and reading its changes would pause the services for too long (the limit is ${
+      `reading the changes of a plain directory would pause the services for too long (the limit is ${
         MAX_PAUSE_MS / 1000
       } s)`;
-    super(
-      "precondition",
-      `Cannot back up volume "${volume}": ${reason}; ${adviseSnapshots(volume)}`,
-      options,
-    );
+    super("precondition", `Cannot back up volume "${volume}": ${reason}; ${remedy}`, options);
+    this.isRepeated = isRepeated;
   }
 }
 
@@ -90,7 +96,9 @@ export async function backUpDirectories(
   const drafts = await draftUntilShort(sources, options);
   if (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     for (const draft of drafts.toSorted((a, b) => b.tookMs - a.tookMs)) {
-      if (await exists(overrunMark(draft, destination))) throw new PauseTooLong(draft.volume);
+      if (await exists(overrunMark(draft, destination))) {
+        throw new PauseTooLong(draft.volume, { isRepeated: true });
+      }
     }
   }
   for (const { repository } of drafts) await restic.forgetSnapshots(repository);
@@ -201,11 +209,12 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
     paused.reject(cause);
     failed.abort(cause);
     await Promise.allSettled(passes.map(({ done }) => done));
+    const isRepeated = slow.length > 0 && await exists(overrunMark(slow[0], destination));
     for (const draft of slow) {
       await Deno.writeTextFile(overrunMark(draft, destination), "").catch(ignoreMissing);
     }
     const isTimeout = cause instanceof RuntimeError && cause.code === "timeout";
-    throw isTimeout && slow.length > 0 ? new PauseTooLong(slow[0].volume, { cause }) : cause;
+    throw isTimeout && slow.length > 0 ? new PauseTooLong(slow[0].volume, { cause, isRepeated }) : cause;
   }
 }
 

@@ -81,6 +81,7 @@ export interface MirrorsOptions
 
 /** The mirrored volumes of a node. */
 export interface Mirrors extends Feature {
+  mirrored: MirroredVolumes;
   takeovers: Takeovers;
   /**
    * Returns the names of the volumes for which this node is the primary, but that accept no writes because
@@ -115,10 +116,12 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const takeovers = new Takeovers(context, held);
   const images = new RestoredImages(context, held);
   const local = localMirrors(settings, held);
-  volumes.copies.mirrors = mirroredVolumes(context, { held, settings, images });
+  const mirrored = mirroredVolumes(context, { held, settings, images });
+  volumes.copies.mirrors = mirrored;
   registerMetrics(registry, { held, reach: () => reachOf(options.cluster.core.nodes()) });
   let maintenance: Promise<void> | undefined;
   return {
+    mirrored,
     takeovers,
     failedVolumes() {
       const isAiling = startsNothing(options.cluster.core.reads.conditions(options.nodeId));
@@ -255,7 +258,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, files, registers, note, signal: closing }: MirrorContext,
+  { store, files, registers, groups, note, signal: closing }: MirrorContext,
   { held, settings, images }: { held: HeldVolumes; settings: SettingsManager; images: RestoredImages },
 ): MirroredVolumes {
   const primaryOf = (name: string) => {
@@ -289,6 +292,15 @@ function mirroredVolumes(
       return problems.filter((problem) => problem !== undefined);
     },
     hasSnapshots: async (name) => await primaryOf(name)?.hasSnapshots() ?? false,
+    async addSnapshots(name) {
+      const register = groups.own(name);
+      if (hasImage(register) || register?.mirroring?.snapshots === false) return false;
+      await settings.set(name, { copies: 0, minCopies: 0, sizeBytes: 0, snapshots: true, signal: closing });
+      note(
+        `volume "${name}" is now a disk image, because its backups needed too long a pause; its workloads have restarted`,
+      );
+      return true;
+    },
     prepareSnapshots: (names, signal) =>
       prepareSnapshots(names, { primaryOf, note, signals: [signal, closing] }),
     status: (name) =>

@@ -156,6 +156,12 @@ export interface MirroredVolumes {
    */
   hasSnapshots(name: string): Promise<boolean>;
   /**
+   * Converts a plain directory, and the volumes that are used with it, to disk images for the sake of backups.
+   * This restarts their workloads. Returns false without a change if the volume already is a disk image, or if
+   * its owner has turned snapshots off. Throws `precondition` if the node has no room.
+   */
+  addSnapshots(name: string): Promise<boolean>;
+  /**
    * Does the slow part of taking snapshots while the workloads run, and keeps flushing the volumes until the
    * snapshots are taken. Aborting `signal` later also destroys the snapshots. Throws `unavailable`, or
    * `exhausted` if the disk is full or a volume has too many snapshots.
