@@ -127,7 +127,7 @@ export interface MirroredVolumes {
    * Resolves when the requested or default `min_copies` is in force.
    *
    * Skips small volumes. {@linkcode configure} converts a small volume when the new workload starts, which
-   * needs no additional restart.
+   * needs no additional restart. A shared volume is not skipped if its writes will need a mirror.
    */
   convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void>;
   /**
