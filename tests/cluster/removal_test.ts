@@ -108,4 +108,20 @@ Deno.test("a removal brings no old state back, and reports only what is true", a
     await until("n3 has stopped the replicas", async () => (await n3.engine.list()).length === 0);
     await until("a repeated down succeeds", async () => (await downAgain()).code === 0);
   });
+
+  await step("a repeated down succeeds once the unreachable node is declared lost", async () => {
+    const template = { imageRef: "web:1", health: { test: healthcheck.test }, constraints: ["node.name=n3"] };
+    const lifeOfN3 = () => n1.running.cluster.core.reads.presence(n3.identity.nodeId).life;
+    await until("n3 is back", () => lifeOfN3() === "live");
+    const application = { name: "last", services: [{ name: "web", template }] };
+    await Array.fromAsync(clientOf(n1, AppService).deploy({ application }));
+    await untilRecordsAgree(nodes);
+    isolate(n3, [n1, n2]);
+    await until("n3 has failed", () => lifeOfN3() === "failed");
+    const down = async () => (await runCli(["-p", "last", "down", "--api", api])).code;
+    assert.deepEqual([await down(), await down()], [1, 1]);
+    const { code, err } = await runCli(["node", "lost", "n3", "--yes", "--api", api]);
+    assert.equal(code, 0, err);
+    await until("down succeeds", async () => await down() === 0);
+  });
 });

@@ -67,7 +67,7 @@ async function unconfirmed(
     return (core.reads.reportedWorkloads(nodeId) ?? presumed).find(({ id }) => id === workload.id);
   };
   const isLost = ({ nodeId }: ListedInstance) =>
-    core.unreachable([nodeId]).length > 0 && !core.isMember(nodeId);
+    core.reads.presence(nodeId).life === undefined && !core.isMember(nodeId);
   const endMs = performance.now() + TOMBSTONE_MS;
   for (let isFirst = true;; isFirst = false) {
     const left = replicas.filter((replica) => mayRun(reported(replica)) && !isLost(replica));
