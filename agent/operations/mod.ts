@@ -34,6 +34,7 @@ import { openConnectivity } from "./connectivity/mod.ts";
 import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
 import { ContainerTrial } from "./trial/mod.ts";
 import { openHistory } from "./history/mod.ts";
+import { DefaultMinimums } from "./loss/default_minimums.ts";
 import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
@@ -128,7 +129,9 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     }),
   );
   const trial = stack.use(new ContainerTrial(engine, log));
+  const minimums = new DefaultMinimums({ ...cluster, nodeId, registers, volumes, log });
   const { revocation } = stack.add(openAdmin({
+    minimums,
     config,
     settings: node.settings,
     addresses: options.addresses,
@@ -189,6 +192,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     offsite,
     placement,
     revocation,
+    minimums,
     subnets,
     tunnel,
     log,

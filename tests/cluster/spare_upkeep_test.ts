@@ -1,16 +1,38 @@
 import assert from "node:assert/strict";
 import { CopyFiles } from "../../agent/storage/mirrors/copy_files.ts";
-import { amend } from "../../agent/storage/mirrors/core/steps.ts";
+import { amend, keepInSync } from "../../agent/storage/mirrors/core/steps.ts";
 import { copiesOf, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import type { TestNode } from "./nodes.ts";
+import { type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 /** Runs a command line, and returns all its output as one line. */
-async function cli({ running }: TestNode, line: string): Promise<string> {
-  const { out, err } = await runCli([...line.split(" "), "--api", `127.0.0.1:${running.apiAddress.port}`]);
-  return (out + err).replace(/\s+/g, " ");
+async function cli(node: TestNode, line: string): Promise<string> {
+  return (await run(node, line)).text;
+}
+
+/** Like {@linkcode cli}, but fails unless the command succeeds. */
+async function ok(node: TestNode, line: string): Promise<string> {
+  const { code, text } = await run(node, line);
+  assert.equal(code, 0, text);
+  return text;
+}
+
+async function run({ running }: TestNode, line: string): Promise<{ code: number; text: string }> {
+  const address = `127.0.0.1:${running.apiAddress.port}`;
+  const { code, out, err } = await runCli([...line.split(" "), "--api", address]);
+  return { code, text: (out + err).replace(/\s+/g, " ") };
+}
+
+/** Declares a failed node lost as soon as `node` accepts that, and returns the output. */
+async function declareLost(node: TestNode, lost: TestNode): Promise<string> {
+  const { code, text } = await until("it is declared lost", async () => {
+    const result = await run(node, `node lost ${lost.name} --yes`);
+    return result.text.includes("revoked") ? result : undefined;
+  });
+  assert.equal(code, 0, text);
+  return text;
 }
 
 function valueOn({ running }: TestNode) {
@@ -64,7 +86,7 @@ Deno.test("the defaults give way to a restore, a full disk and node lost", async
 
   await step("a restore for which no other node has room lowers it until they have", async () => {
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = "no room";
-    assert.match(await cli(holder, "restore shop --yes"), /are restored, but .*LOWERED from 2 to 1/);
+    assert.match(await ok(holder, "restore shop --yes"), /warning: .*LOWERED from 2 to 1/);
     assert.deepEqual([shop.runsOn(holder), shop.rows(holder)], [true, ["saved"]]);
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = undefined;
     await until("the minimum is 2", () => minCopiesOf(valueOn(holder)) === 2);
@@ -92,11 +114,122 @@ Deno.test("the defaults give way to a restore, a full disk and node lost", async
     await shop.commit(holder, "on two copies");
     await until("the copy is dropped", () => shop.inSync(holder).length === 2);
     assert.equal(minCopiesOf(valueOn(holder)), 2);
-    const output = await until("it is declared lost", async () => {
-      const text = await cli(holder, `node lost ${added.name} --yes`);
-      return text.includes("revoked") ? text : undefined;
-    });
-    assert.match(output, /revoked .*LOWERED from 2 to 1.*rises again/);
+    assert.match(await declareLost(holder, added), /revoked .*LOWERED from 2 to 1.*rises again/);
     assert.deepEqual([minCopiesOf(valueOn(holder)), valueOn(holder).mirroring!.wanted], [1, 2]);
   });
+});
+
+Deno.test("the defaults hold during a drain, and give way to the restore of a deleted volume", async (t) => {
+  const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+  await using shop = new MirroredShop();
+  shop.minCopies = 0;
+  const { holder } = await shop.start();
+  const running = () => shop.nodes.find((node) => shop.runsOn(node));
+  await shop.commit(holder, "saved");
+
+  await step("a drained node keeps its copy", async () => {
+    await ok(holder, `drain ${holder.name}`);
+    const next = await until("it runs elsewhere", () => shop.runsOn(holder) ? undefined : running());
+    await until("all copies are in sync", () => shop.inSync(next).length === 3);
+    assert.deepEqual([minCopiesOf(valueOn(next)), shop.rows(next)], [2, ["saved"]]);
+    await ok(holder, `uncordon ${holder.name}`);
+  });
+
+  await step("a deleted volume is restored although no other node has room", async () => {
+    const primary = running()!, others = shop.nodes.filter((node) => node !== primary);
+    await ok(primary, "backup shop");
+    await ok(primary, "down shop");
+    await ok(primary, `volume remove ${VOLUME}`);
+    for (const node of others) shop.blocksOf(node).lacking = "no room";
+    assert.match(await ok(primary, "restore shop --yes"), /had been deleted.*warning: .*LOWERED from 2 to 1/);
+    assert.deepEqual([minCopiesOf(valueOn(primary)), shop.rows(primary)], [1, ["saved"]]);
+  });
+});
+
+Deno.test("node revoke says that it lowers the minimum", async (t) => {
+  for (const role of ["mirror", "holder"] as const) {
+    await t.step(`of the ${role}`, async () => {
+      await using shop = new MirroredShop();
+      shop.minCopies = 0;
+      const nodes = await shop.start();
+      shop.fail(nodes[role]);
+      assert.match(
+        await ok(nodes.voter, `node revoke ${nodes[role].name}`),
+        /warning: .*LOWERED from 2 to 1/,
+      );
+      assert.equal(minCopiesOf(valueOn(nodes.voter)), 1);
+    });
+  }
+});
+
+Deno.test("node lost lowers the minimum if the other nodes lack only space", async (t) => {
+  for (const source of ["OUTDATED copy", "backup"]) {
+    await t.step(`from the ${source}`, async () => {
+      await using shop = new MirroredShop();
+      shop.minCopies = 0;
+      const { holder, mirror, voter } = await shop.start();
+      await shop.commit(holder, "saved");
+      if (source === "backup") await ok(holder, "backup shop");
+      // With this node, the plan counts three nodes that accept copies.
+      await shop.join("n4");
+      await untilRecordsAgree(shop.nodes);
+      using stubs = new DisposableStack();
+      const { prototype, prototype: { refusal } } = CopyFiles;
+      stubs.defer(() => void (prototype.refusal = refusal));
+      prototype.refusal = function (bytes) {
+        return bytes > 0 ? Promise.resolve("no room") : refusal.call(this, bytes);
+      };
+      shop.fail(holder);
+      // No mirror is in sync, and the lease of the lost node is short.
+      const value = valueOn(voter);
+      await voter.running.registers.change(value, (current) => ({
+        ...keepInSync(value, [])(current)!,
+        leaseMs: 0,
+        priorLeaseMs: 500,
+      }));
+
+      const output = await declareLost(mirror, holder);
+      assert.match(output, new RegExp(`${source}.*revoked .*started .*LOWERED from 2 to 1`));
+      const primary = await until(
+        "it runs",
+        () => shop.nodes.find((node) => node !== holder && shop.runsOn(node)),
+      );
+      await shop.commit(primary, "later");
+      assert.deepEqual(shop.rows(primary), ["later", "saved"]);
+    });
+  }
+});
+
+Deno.test("a minimum of 2 that the owner sets keeps the third copy", async () => {
+  await using shop = new MirroredShop();
+  shop.minCopies = 0;
+  const { holder } = await shop.start();
+  await ok(holder, `volume set ${VOLUME} --min-copies 2`);
+  assert.deepEqual(await shop.deploy(), []);
+  const { wanted, minCopies, defaultsFor } = valueOn(holder).mirroring!;
+  assert.deepEqual([wanted, minCopies, defaultsFor, shop.inSync(holder).length], [3, 2, undefined, 3]);
+});
+
+Deno.test("down succeeds while a mirror that the minimum needs is dead", async () => {
+  await using shop = new MirroredShop();
+  shop.minCopies = 2;
+  const { holder, mirror, voter } = await shop.start();
+  shop.blocksOf(voter).lacking = "no room";
+  Deno.writeTextFileSync(`${holder.dataDir}/volumes/${VOLUME}/data/unsynced`, "unsynced");
+  shop.fail(mirror);
+  await ok(holder, "down shop");
+  await until("the container is gone", () => holder.running.cluster.core.list().length === 0);
+});
+
+Deno.test("a second attempt to start on a new volume waits for the spare too", async () => {
+  await using shop = new MirroredShop();
+  const { holder, voter } = await shop.start();
+  const spawn = `spawn db:1 --name notes --node ${holder.name} --volume notes:/data:copies=2`;
+  shop.blocksOf(voter).isCutOff = true;
+  for (const attempt of ["first", "second"]) {
+    assert.match(await cli(holder, spawn), /Cannot synchronize the copies of volume "notes"/, attempt);
+  }
+  shop.blocksOf(voter).isCutOff = false;
+  await ok(holder, spawn);
+  assert.equal(minCopiesOf(holder.running.volumeRecords.registers("notes").find(({ holder }) => holder)), 2);
 });

@@ -87,6 +87,7 @@ const ACTIONS: Readonly<Record<string, string>> = {
   "CopyService.Release": "unmount the volumes",
   "JointService.Recreate": "restore the deleted volume",
   "JointService.TakePart": "back up or restore volumes",
+  "LossPeerService.FitDefaults": "adapt the minimums of volumes",
   "MirrorService.Set": "change the volume",
   "RepositoryService.Mirror": "store a copy of the backups",
   "SingleFileService.Get": "read the file",

@@ -25,6 +25,7 @@ import type { Moves } from "../../scheduling/moves/mod.ts";
 import { clientName } from "../../rpc/principal.ts";
 import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
+import type { DefaultMinimums } from "../loss/default_minimums.ts";
 import type { Revocation } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
@@ -56,6 +57,7 @@ export interface AdminServiceOptions {
   /** Value of the agent's flag `--entry-command`, the command that makes ingress traffic reach this node. */
   entryCommand?: string;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
+  minimums: Pick<DefaultMinimums, "around">;
   /**
    * `offered` returns the IP addresses that a joining node should try. The list is empty if there is only the
    * advertised address.
@@ -142,7 +144,8 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       await enrolled.removeToken(id);
       return {};
     },
-    revoke: ({ node }, context) => revocation.revoke(node, { by: clientName(context) }),
+    revoke: ({ node }, context) =>
+      options.minimums.around(() => revocation.revoke(node, { by: clientName(context) })),
     review: ({ node }) => ({ unconfirmed: revocation.unconfirmed.list(node || undefined) }),
     confirm: async ({ node, subjects }) => ({
       unconfirmed: await revocation.unconfirmed.confirm(node, subjects),

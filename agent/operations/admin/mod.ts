@@ -48,6 +48,7 @@ export interface AdminOptions {
   manager: WorkloadManager;
   placement: Placement;
   moves: AdminServiceOptions["moves"];
+  minimums: AdminServiceOptions["minimums"];
   addresses: AdminServiceOptions["addresses"];
   tunnel: NodeTunnel | undefined;
   /**
@@ -102,6 +103,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
           events,
           enrolled,
           revocation,
+          minimums: options.minimums,
           tunnel: options.tunnel,
           entryCommand: options.config.entry?.command,
           addresses: options.addresses,

@@ -133,6 +133,12 @@ export function lossPeerService(
       await restoreAbandoned(options, request, context.signal);
       return {};
     },
+    async fitDefaults({ groups }, context) {
+      // The caller's records say which nodes are revoked, and which volumes this node has taken over.
+      await options.recordSync.catchUpAll(callerOf(context).nodeId);
+      await options.volumes.copies.mirrors?.fitDefaults(groups.map(({ ids }) => ids));
+      return {};
+    },
     listCopies: () => listCopies(options.copyFiles),
     listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(options, nodeIds, signal) }),
     async endMove(request, context) {

@@ -48,6 +48,7 @@ import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { Survey } from "../connectivity/survey.ts";
 import type { Settings } from "../settings/mod.ts";
 import { ClusterCheck } from "./cluster_check.ts";
+import type { DefaultMinimums } from "./default_minimums.ts";
 import { limitUses } from "./limits.ts";
 import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
 import { FindingList } from "./list/finding_list.ts";
@@ -83,6 +84,7 @@ export interface LossOptions {
   offsite: Offsite;
   placement: Placement;
   revocation: Revocation;
+  minimums: DefaultMinimums;
   subnets: Subnets;
   schedules: ScheduleRecords;
   certificates: Pick<Certificates, "statuses">;
@@ -174,6 +176,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     membership,
     enrolled,
     revocation,
+    minimums: options.minimums,
     network,
     registers,
     backupRecords,
@@ -235,7 +238,11 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         copyFiles,
         recordSync,
       }),
-      recorded: { restoreAbandoned: { fields: [] }, endMove: { fields: ["id", "isKept"] } },
+      recorded: {
+        restoreAbandoned: { fields: [] },
+        fitDefaults: { fields: [] },
+        endMove: { fields: ["id", "isKept"] },
+      },
     })],
   };
 }

@@ -51,6 +51,7 @@ import {
   type VolumePlan,
 } from "./core/loss_plan.ts";
 import { type ReceivedMove, resourcesOf, type Snapshot, someOf, type WorkloadInfo } from "./core/snapshot.ts";
+import type { DefaultMinimums } from "./default_minimums.ts";
 import { StartOrder } from "./start_order.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { addCopyReports, type CopyReportsOptions } from "./copy_reports.ts";
@@ -94,6 +95,7 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
       options: OnBehalf,
     ): Promise<{ missing: string[]; unconfirmed: { node: string; subject: string; suspended: boolean }[] }>;
   };
+  minimums: Pick<DefaultMinimums, "fit">;
   network: Pick<PeerNetwork, "peer" | "client">;
   registers: Pick<Registers, "records" | "read" | "change" | "force">;
   backupRecords: Pick<BackupRecords, "places" | "removePlace">;
@@ -122,6 +124,8 @@ type StepOptions = Omit<DeclareOptions, "goneIds">;
  */
 interface GroupOptions extends StepOptions {
   note: (text: string) => void;
+  /** Ids of the nodes that are declared lost. */
+  lostIds: readonly string[];
   order: StartOrder;
   /**
    * Semaphore that limits the number of concurrent restores. `starts` does the same for starting workloads. A
@@ -214,16 +218,18 @@ export class NodeLoss {
         note(text);
         report({ text });
       }
+      const lostIds = plan.nodes.map(({ id }) => id);
       const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
       const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
       // Recover the groups of workloads with the fewest volumes first, because they are the quickest.
       await Promise.all(
         plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
-          this.#continue(group, { report, signal, by: options.by, note, order, restores, starts })
+          this.#continue(group, { report, signal, by: options.by, note, lostIds, order, restores, starts })
             .finally(() => startingIn(group).forEach((workload) => order.finish(workload)))
         ),
       );
-      // A volume's primary also lowers a default minimum, if the remaining nodes lack the space for its data.
+      // The plan does not know whether the remaining nodes have the space for a volume's data.
+      await this.#options.minimums.fit(others.map(({ id }) => [id]), { goneIds: lostIds, signal });
       for (const text of loweredSince(others, registers.records)) report({ text });
     } finally {
       await lock.release();
@@ -384,7 +390,7 @@ export class NodeLoss {
     group: GroupPlan,
     options: GroupOptions & { locks: AsyncDisposableStack },
   ): Promise<void> {
-    const { report, note, locks, signal } = options;
+    const { report, note, lostIds, locks, signal } = options;
     const starting = startingIn(group);
     // Take the cluster-wide lock for failing over each workload, because an automatic failover may be taking
     // over the same volumes right now.
@@ -402,6 +408,8 @@ export class NodeLoss {
     }
     for (const each of group.workloads) await this.#endMove(each, options);
     await this.#restore(group, options);
+    const ids = group.volumes.map(({ register }) => register.id);
+    await this.#options.minimums.fit([ids], { goneIds: lostIds, signal });
   }
 
   /** Waits for a lock. Returns a function that releases it. */

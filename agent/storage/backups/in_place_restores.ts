@@ -60,14 +60,20 @@ export interface InPlaceRequest extends Partial<Pick<RestoreTask, "isOffsite" | 
  */
 export class UndecidedRestore extends RuntimeError {}
 
-export interface RestoredInPlace {
+/** What a restore reports about volumes whose data is back. */
+export interface RestoreMessages {
+  /** Messages about volumes that cannot be read, and about their workloads that are not serving. */
+  problems: string[];
+  /** Messages about volumes that lack copies, or whose minimum was lowered. The restore still succeeds. */
+  warnings: string[];
+}
+
+export interface RestoredInPlace extends RestoreMessages {
   /**
    * Maps the name of each restored volume to the name under which its replaced data is kept, or to "" if it
    * had no data.
    */
   keptAs: Record<string, string>;
-  /** Messages about workloads of these volumes that are not serving, and about volumes that lack copies. */
-  problems: string[];
 }
 
 /**
@@ -150,6 +156,7 @@ export class InPlaceRestores implements AsyncDisposable {
     return {
       keptAs: Object.assign({}, ...reports.map(({ keptAs }) => keptAs)),
       problems: reports.flatMap(({ problems }) => problems),
+      warnings: reports.flatMap(({ warnings }) => warnings),
     };
   }
 
@@ -231,10 +238,12 @@ export class InPlaceRestores implements AsyncDisposable {
         `Cannot restore volume "${left}": ${reason}; repeat the restore`,
       );
     }
-    problems.push(...offers.filter(lowersMinimum).map(({ register }) => loweredWarning(register, 1)));
     problems.push(...await this.#options.restores.awaitReadable(names, signal));
-    problems.push(...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? []);
-    return { keptAs, problems };
+    const warnings = [
+      ...offers.filter(lowersMinimum).map(({ register }) => loweredWarning(register, 1)),
+      ...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? [],
+    ];
+    return { keptAs, problems, warnings };
   }
 
   /**
@@ -261,7 +270,7 @@ export class InPlaceRestores implements AsyncDisposable {
   async #finish(
     replacement: Replacement,
     { onStall, skipsHealth }: { onStall?: (error: unknown) => void; skipsHealth?: boolean } = {},
-  ): Promise<RestoredInPlace> {
+  ): Promise<Omit<RestoredInPlace, "warnings">> {
     const { replacements, manager, backups } = this.#options;
     const keptAs: Record<string, string> = {};
     await this.#retry(async () => {

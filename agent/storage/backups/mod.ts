@@ -28,7 +28,7 @@ import type { BackupRecords } from "./backup_records.ts";
 import { clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
 import type { BackupNode } from "./consistent_backup.ts";
-import { InPlaceRestores } from "./in_place_restores.ts";
+import { InPlaceRestores, type RestoreMessages } from "./in_place_restores.ts";
 import { Scrubber } from "./integrity/scrubber.ts";
 import { type Connect, type Participant, takePart } from "./lockstep.ts";
 import { recreateVolume, type Recreation } from "./recreation.ts";
@@ -93,7 +93,7 @@ export interface NodeBackups extends Feature {
   offsite: OffsiteBackups;
   inPlace: InPlaceRestores;
   /** Recreates a deleted volume from a backup on the node `nodeId`. See {@linkcode recreateVolume}. */
-  recreate(request: Recreation, call: { nodeId: string; signal: AbortSignal }): Promise<string[]>;
+  recreate(request: Recreation, call: { nodeId: string; signal: AbortSignal }): Promise<RestoreMessages>;
   /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
 }
@@ -201,8 +201,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     async recreate(request, { nodeId: to, signal }) {
       if (to === nodeId) return await recreateHere(request, signal);
       try {
-        return (await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT }))
-          .problems;
+        return await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT });
       } catch (cause) {
         if (!(cause instanceof RuntimeError) || ConnectError.from(cause.cause).code !== Code.Unimplemented) {
           throw cause;
@@ -236,7 +235,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
       peerApi(JointService, {
         methods: {
           takePart: (orders, { signal }) => takePart(orders, { work, signal }),
-          recreate: async (request, { signal }) => ({ problems: await recreateHere(request, signal) }),
+          recreate: (request, { signal }) => recreateHere(request, signal),
         },
         recorded: { takePart: { fields: [], isSession: true }, recreate: { fields: ["name"] } },
       }),

@@ -6,6 +6,7 @@ import type { Mirroring } from "../volumes/core/register.ts";
 import type { RecoveredVolume } from "../volumes/restores.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
+import type { RestoreMessages } from "./in_place_restores.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 
 /** A deleted volume, and the backup from which to recreate it. */
@@ -26,7 +27,7 @@ export interface RecreationOptions {
 export async function recreateVolume(
   { id, name, atMs, isOffsite }: Recreation,
   { registers, volumes, restorer, offsite, signal }: RecreationOptions,
-): Promise<string[]> {
+): Promise<RestoreMessages> {
   if (!isVolumeName(name)) {
     throw new RuntimeError("invalid", `Cannot restore volume "${name.slice(0, 128)}": the name is malformed`);
   }
@@ -51,11 +52,10 @@ export async function recreateVolume(
     const mirroring = settings && withoutCopies(settings);
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
-  return [
-    ...await volumes.copies.mirrors?.fitMinCopies([name], { keepsExplicit: true }) ?? [],
-    ...await volumes.restores.awaitReadable([name], signal),
-    ...await volumes.copies.mirrors?.awaitCopies([name], signal) ?? [],
-  ];
+  const { mirrors } = volumes.copies;
+  const lowered = await mirrors?.fitMinCopies([name], { keepsExplicit: true }) ?? [];
+  const problems = await volumes.restores.awaitReadable([name], signal);
+  return { problems, warnings: [...lowered, ...await mirrors?.awaitCopies([name], signal) ?? []] };
 }
 
 /** Returns the mirroring state of a new volume that has these settings but no copies yet. */

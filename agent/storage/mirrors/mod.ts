@@ -258,7 +258,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, files, registers, groups, note, signal: closing }: MirrorContext,
+  { store, files, registers, groups, spares, note, signal: closing }: MirrorContext,
   { held, settings, images }: { held: HeldVolumes; settings: SettingsManager; images: RestoredImages },
 ): MirroredVolumes {
   const primaryOf = (name: string) => {
@@ -287,6 +287,9 @@ function mirroredVolumes(
     vacate: (name) => held.vacate(name),
     images,
     fitMinCopies: (names, options) => settings.fitMinCopies(names, options),
+    async fitDefaults(groups) {
+      for (const ids of groups) await spares.fit(ids.flatMap((id) => registers.records.get(id) ?? []));
+    },
     async awaitCopies(names, signal) {
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
       return problems.filter((problem) => problem !== undefined);

@@ -76,6 +76,11 @@ export class SettingsManager {
    * volume's copies exist.
    */
   readonly #starts = new KeyedLock();
+  /**
+   * Ids of the new volumes whose default minimum is not in force yet. If a start fails because the spare is not in
+   * sync, the next start must wait for the spare too, although the volume has its first mirror by then.
+   */
+  readonly #unprotected = new Set<string>();
 
   constructor(
     context: MirrorContext,
@@ -176,12 +181,16 @@ export class SettingsManager {
         const isChanged = changes.has(name);
         const isRecovered = recovered.includes(name);
         await this.#starts.run(name, async () => {
-          const { mirroring, restoredAtMs } = groups.own(name) ?? {};
+          const { id = "", mirroring, restoredAtMs } = groups.own(name) ?? {};
           // A default never keeps restored data from being used.
-          const awaitsDefault = awaitsDefaultMinimum(mirroring) && (isChanged || restoredAtMs === 0);
+          const isDue = awaitsDefaultMinimum(mirroring) && (isChanged || restoredAtMs === 0);
+          if (isDue && await this.#isNew(name)) this.#unprotected.add(id);
+          const awaitsDefault = isDue ||
+            (this.#unprotected.has(id) && hasDefaultMinimum(mirroring) && !mirroring!.minCopies);
           const needsMirrors = awaitsDefault || (minimums.get(name)?.minCopies ?? 0) > 1;
           await this.#prepare(name, { filling, isChanged, isRecovered, needsMirrors, signal });
           if (awaitsDefault) await this.#awaitDefaultMinimum(name, signal);
+          this.#unprotected.delete(id);
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
@@ -258,7 +267,7 @@ export class SettingsManager {
    */
   async set(
     name: string,
-    { copies, minCopies: givenMin, sizeBytes, snapshots: asked, signal }: {
+    { copies: givenCopies, minCopies: givenMin, sizeBytes, snapshots: asked, signal }: {
       snapshots?: boolean;
       copies: number;
       minCopies: number;
@@ -271,6 +280,9 @@ export class SettingsManager {
     // earlier attempt has left running on this node.
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
+    // An owner who only sets a minimum above 1 has not asked for fewer copies, so the spare becomes an ordinary copy.
+    const keepsSpare = givenMin > 1 && hasSpare(register.mirroring);
+    const copies = givenCopies || (keepsSpare ? register.mirroring!.wanted : 0);
     const names = groups.around([name]);
     const users = names.flatMap((each) => manager.usersOf(each));
     const requestedMin = Math.max(0, ...users.map(({ record }) => record.request.volumeMinCopies));

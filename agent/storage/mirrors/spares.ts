@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { copiesOf, hasImage, isInSyncOn, minCopiesOf } from "../volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, minCopiesOf } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
 import { COPIES_WITH_SPARE, hasDefaultMinimum, hasSpare } from "../volumes/core/spare.ts";
 import type { Registers } from "../volumes/registers.ts";
@@ -102,8 +102,18 @@ export class Spares {
     const { nodes } = this.#options;
     if (!hasDefaultMinimum(value.mirroring) || minCopiesOf(value) === 1) return;
     const isGoing = ({ nodeId }: { nodeId: string }) => nodes.isRevoked(nodeId) || nodes.isLeaving(nodeId);
-    if (!copiesOf(value).some(isGoing)) return;
-    const group = await this.#groupOf(value.name);
+    if (copiesOf(value).some(isGoing)) await this.fit([value]);
+  }
+
+  /**
+   * Lowers the default minimum of these volumes and of those that fail over with them, if fewer than three members
+   * can store them all. This node may be their primary or a mirror.
+   */
+  async fit(values: readonly Register[]): Promise<void> {
+    const related = values.flatMap(({ name }) => this.#options.groups.of(name).volumes);
+    const byId = new Map([...values, ...related].map((value) => [value.id, value]));
+    const group = await this.#measure([...byId.values()]);
+    if (group.every(({ value }) => minCopiesOf(value) === 1)) return;
     if (await this.hasTooFewNodes(group, { reclaims: true })) await this.#changeAll(group, () => dropSpare);
   }
 
@@ -152,11 +162,20 @@ export class Spares {
 
   /** Returns the disk images with the default minimum among the volumes that fail over with `name`. */
   #groupOf(name: string): Promise<SizedVolume[]> {
-    const { groups, files } = this.#options;
-    return Promise.all(
-      groups.of(name).volumes.filter((value) => hasImage(value) && hasDefaultMinimum(value.mirroring))
-        .map(async (value) => ({ value, dataBytes: (await files.get(value.copyId).usage()).allocatedBytes })),
-    );
+    return this.#measure(this.#options.groups.of(name).volumes);
+  }
+
+  /** Returns the sizes of those volumes that have the default minimum, and a copy in sync on this node. */
+  async #measure(values: readonly Register[]): Promise<SizedVolume[]> {
+    const { files, nodeId } = this.#options;
+    const group: SizedVolume[] = [];
+    for (const value of values.filter(({ mirroring }) => hasDefaultMinimum(mirroring))) {
+      const own = copiesOf(value).find((copy) => copy.nodeId === nodeId && copy.isInSync);
+      if (own !== undefined) {
+        group.push({ value, dataBytes: (await files.get(own.id).usage()).allocatedBytes });
+      }
+    }
+    return group;
   }
 
   async #changeAll(group: readonly SizedVolume[], step: (value: Register) => Update): Promise<void> {

@@ -148,6 +148,11 @@ export interface MirroredVolumes {
    * `keepsExplicit`, lowers only default minimums.
    */
   fitMinCopies(names: readonly string[], options?: { keepsExplicit: boolean }): Promise<string[]>;
+  /**
+   * Lowers the default minimum of each group of volumes for which fewer than three members have room. The groups
+   * are lists of volume ids. Skips volumes of which this node has no copy in sync.
+   */
+  fitDefaults(groups: readonly string[][]): Promise<void>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
   /**

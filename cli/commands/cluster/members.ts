@@ -148,6 +148,7 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
       ),
     ].join(""));
   }
+  for (const text of answer.warnings) await io.err(`warning: ${printable(text)}\n`);
   if (missing.length === 0) return exitCode.ok;
   throw new CommandError(
     `${missing.join(", ")} did not get the new keys; each node fetches the keys when it is reachable again`,

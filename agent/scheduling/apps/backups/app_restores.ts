@@ -110,7 +110,7 @@ export class AppRestores {
         imagesBefore: [...dataImages.of(application), ...dataImages.lastDeployed(application)],
         stoppedBefore: dataImages.leftStopped(application),
       };
-      const { keptAs, problems } = await this.#carryOut(plan, run);
+      const { keptAs, problems, warnings } = await this.#carryOut(plan, run);
       const { restorePoint: { atMs, volumes }, deleted, stopped } = plan;
       const primaries = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
       await readRegisters(primaries, this.#options.registers);
@@ -130,7 +130,11 @@ export class AppRestores {
           ...problems,
         ],
         stoppedServices: stopped.images().map(({ service }) => service),
-        advice: [...this.#nodeAdvice(plan, run), ...this.#advice(plan, { ...run, ...before })],
+        advice: [
+          ...warnings.map((text) => `warning: ${text}`),
+          ...this.#nodeAdvice(plan, run),
+          ...this.#advice(plan, { ...run, ...before }),
+        ],
       };
     } finally {
       await lock.release(nodeId);
@@ -231,10 +235,14 @@ export class AppRestores {
     const prepare = () => preparing = stopped.stop(signal).then(() => deleted.recreate(plan.deleted, signal));
     try {
       if (replaced.length === 0) {
-        return await prepare().then(() => ({ keptAs: {}, problems: deleted.problems }));
+        return await prepare().then(() => ({
+          keptAs: {},
+          problems: deleted.problems,
+          warnings: deleted.warnings,
+        }));
       }
       const primaries = Object.fromEntries(replaced.map(({ id, nodeId }) => [id, nodeId]));
-      const { keptAs, problems } = await this.#options.inPlace.lead(primaries, {
+      const { keptAs, problems, warnings } = await this.#options.inPlace.lead(primaries, {
         atMs,
         isOffsite,
         sources: Object.fromEntries(replaced.map(({ id, sourceId }) => [id, sourceId])),
@@ -242,7 +250,11 @@ export class AppRestores {
         onCopied: prepare,
         signal,
       });
-      return { keptAs, problems: [...deleted.problems, ...problems] };
+      return {
+        keptAs,
+        problems: [...deleted.problems, ...problems],
+        warnings: [...deleted.warnings, ...warnings],
+      };
     } catch (error) {
       if (error instanceof UndecidedRestore) throw error;
       await preparing?.catch(() => {}); // Wait for `preparing` to settle. Its failure is already reported through `error`.

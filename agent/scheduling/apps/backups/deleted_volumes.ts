@@ -27,8 +27,10 @@ export interface DeletedVolumesOptions {
 export class DeletedVolumes {
   /** Names of the volumes that have been recreated so far. */
   readonly recreated: string[] = [];
-  /** Messages about recreated volumes that cannot be read or have too few copies. */
+  /** Messages about recreated volumes that cannot be read. */
   readonly problems: string[] = [];
+  /** Messages about recreated volumes that have too few copies, or a lowered minimum. */
+  readonly warnings: string[] = [];
   readonly #application: string;
   readonly #options: DeletedVolumesOptions;
 
@@ -45,7 +47,9 @@ export class DeletedVolumes {
     const { recreate, recordSync, atMs, isOffsite } = this.#options;
     for (const { id, name } of volumes) {
       const nodeId = this.#nodeFor({ id, name });
-      this.problems.push(...await recreate({ id, name, atMs: BigInt(atMs), isOffsite }, { nodeId, signal }));
+      const messages = await recreate({ id, name, atMs: BigInt(atMs), isOffsite }, { nodeId, signal });
+      this.problems.push(...messages.problems);
+      this.warnings.push(...messages.warnings);
       this.recreated.push(name);
       if (nodeId !== this.#options.nodeId) await recordSync.catchUpAll(nodeId);
       await this.#register(name);
