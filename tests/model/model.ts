@@ -88,6 +88,7 @@ const isIntact = (model: Model) => isDeployed(model) && !model.hasUpdateFailed;
 const isManaged = ({ setup }: Model) => setup === "mirrored" || setup === "backed-up";
 const isCopied = (model: Model) => isInCluster(model) && model.setup.startsWith("copied");
 const isFileDeployed = ({ file, deployed }: Model) => JSON.stringify(file) === JSON.stringify(deployed);
+const isUpToDate = (model: Model) => isRunning(model) && isFileDeployed(model) && !model.isUpdated;
 const canCheckOut = (model: Model) => isInCluster(model) && isManaged(model);
 
 /** Returns an `up` that follows an edit. */
@@ -221,8 +222,8 @@ const TABLE = {
   },
   // Version 3 migrates the data and fails. The earlier version must not return by itself.
   "failed-update": {
-    weight: 4,
-    isPossible: isRunning,
+    weight: 5,
+    isPossible: isUpToDate,
     apply(model) {
       noteMigration(model);
       addRow(model, "db", MIGRATED);
@@ -233,7 +234,7 @@ const TABLE = {
   // An edit that keeps the image rolls back by itself.
   "failed-edit": {
     weight: 2,
-    isPossible: (model) => isRunning(model) && isFileDeployed(model) && !model.isUpdated,
+    isPossible: isUpToDate,
     apply: forgetRevisions,
   },
   "run": {

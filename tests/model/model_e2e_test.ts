@@ -5,7 +5,7 @@ import { play } from "./play.ts";
 import { formatSequence, randomSequence } from "./sequence.ts";
 
 /** One mirrored project that is restored after `down -v`, and one with a copied data file and a failed update. Choose new seeds if the commands change. */
-const SEEDS = [14860, 2280];
+const SEEDS = [7207, 2280];
 /** Docker, power cuts and a failing restore take too long for the gate. */
 const WITHOUT = /compose|docker|reboots|dies|shut-down|power-cut|before-rename/;
 const STEPS = 8;

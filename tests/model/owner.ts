@@ -15,7 +15,7 @@ import {
   newModel,
   type Setup,
 } from "./model.ts";
-import { composeFile, directoryOf, type Identity, webServiceOf } from "./project.ts";
+import { composeFile, directoryOf, type Identity, type Mistake, webServiceOf } from "./project.ts";
 import type { Step } from "./sequence.ts";
 import { type Rule, Violation } from "./violation.ts";
 import { Visitor } from "./visitor.ts";
@@ -176,9 +176,7 @@ export class Owner {
       case "failed-update":
         return await this.#failUpdate();
       case "failed-edit":
-        await this.#writeProject({ isBroken: true });
-        await this.#expectRejection(`${hypercore} up --yes`, "working site");
-        return await this.#writeProject();
+        return void await this.#upWith("setting");
       case "run":
         return void await this.#insist(`${hypercore} run --rm --yes db job ${JOB_ROW}`);
       case "rollback":
@@ -253,18 +251,27 @@ export class Owner {
     await this.#insist(line);
   }
 
+  /** Deploys a mistake, which must fail, and removes it from the Compose file again. Returns the output. */
+  async #upWith(mistake: Mistake): Promise<string> {
+    await this.#writeProject(mistake);
+    const output = await this.#expectRejection(`${this.#hypercore} up --yes`, "working site");
+    await this.#writeProject();
+    return output;
+  }
+
   async #failUpdate(): Promise<void> {
-    const { code, output } = await this.#run(`hypercore update ${this.#name}/db --image ledger:3 --yes`);
+    const output = await this.#upWith("image");
     const rollback = /(hypercore rollback [\w ]+) --yes/.exec(output)?.[1];
-    if (code === 0 || rollback === undefined) {
-      throw new Violation("working site", "a failed update reports success, or does not advise a rollback");
+    if (rollback === undefined) {
+      throw new Violation("working site", "a failed update does not advise a rollback");
     }
     this.#advisedRollback = rollback;
   }
 
-  async #expectRejection(line: string, rule: Rule): Promise<void> {
-    const { code } = await this.#run(line);
+  async #expectRejection(line: string, rule: Rule): Promise<string> {
+    const { code, output } = await this.#run(line);
     if (code === 0) throw new Violation(rule, "a command that must fail has succeeded", line);
+    return output;
   }
 
   async #toDocker(): Promise<void> {
@@ -367,9 +374,9 @@ export class Owner {
     return machines[(machines.indexOf(this.#home) + 1) % machines.length];
   }
 
-  async #writeProject({ isBroken = false } = {}): Promise<void> {
+  async #writeProject(mistake?: Mistake): Promise<void> {
     const { file } = this.model;
-    const text = composeFile(file, { ...this.options, isBroken });
+    const text = composeFile(file, { ...this.options, mistake });
     await this.#home.run(
       `mkdir -p ${this.#dir}/${directoryOf(file)}; echo '${text}' >${this.#dir}/compose.yaml`,
     );

@@ -8,14 +8,18 @@ export interface Identity {
   firstPort: number;
 }
 
-/** Returns the Compose file, on one line. With `isBroken`, a setting makes `db` fail. */
+/** What makes `db` fail. The failing image migrates the data first. */
+export type Mistake = "image" | "setting";
+
+/** Returns the Compose file, on one line. */
 export function composeFile(
   definition: Definition,
-  { identity, setup, isBroken }: { identity: Identity; setup: Setup; isBroken?: boolean },
+  { identity, setup, mistake }: { identity: Identity; setup: Setup; mistake?: Mistake },
 ): string {
   const file = setup === "copied-file" ? "/rows" : "";
+  const version = mistake === "image" ? 3 : definition.version;
   const service = (role: Role, mount: string) => ({
-    image: `ledger:${role === "db" ? definition.version : 1}`,
+    image: `ledger:${role === "db" ? version : 1}`,
     command: ["serve", `${identity.name}/${role}`],
     ports: [`${portOf(role, identity, definition)}:8080`],
     volumes: [mount],
@@ -30,7 +34,7 @@ export function composeFile(
   const services = {
     db: {
       ...service("db", "data:/data"),
-      environment: { EDITS: `${definition.edits}`, ...isBroken && { FAIL: "1" } },
+      environment: { EDITS: `${definition.edits}`, ...mistake === "setting" && { FAIL: "1" } },
     },
     [webServiceOf(definition)]: service(
       "web",
