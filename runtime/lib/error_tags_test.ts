@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { type ErrorTag, hasTag } from "./error_tags.ts";
+import { hasTag } from "./error_tags.ts";
 import { RuntimeError } from "./errors.ts";
 
 Deno.test("the untagged errors of 0.4.0 are recognized by their words", () => {
-  const messages: [ErrorTag, string][] = [
+  const messages: [Parameters<typeof hasTag>[1], string][] = [
     ["other-platform", 'Cannot use image "web": it is for linux/arm64, this machine is linux/amd64'],
     ["backup-disk-full", 'Cannot store "data/1" in "pg": the disk of the node is nearly full'],
     ["volume-disk-full", "Cannot store the volumes: 9 MiB are needed, 1 MiB are free"],

@@ -112,7 +112,7 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
     });
     const { signal } = new AbortController();
     await repositories.add(open, { snapshot: `${atMs}`, mount: "", atMs, volumes: ["pg"], signal });
-    await repositories.complete(open, { keep: 3, removed: [], signal });
+    await repositories.complete(open, { keep: 3, keepDaily: 0, removed: [], signal });
   }
   assert.deepEqual([...stored.keys()], ["n3"]);
 });
