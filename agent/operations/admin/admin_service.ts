@@ -25,8 +25,7 @@ import type { Moves } from "../../scheduling/moves/mod.ts";
 import { clientName } from "../../rpc/principal.ts";
 import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
-import type { DefaultMinimums } from "../loss/default_minimums.ts";
-import type { Revocation } from "./revocation.ts";
+import type { Revocation, Revoked } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 /**
@@ -57,7 +56,8 @@ export interface AdminServiceOptions {
   /** Value of the agent's flag `--entry-command`, the command that makes ingress traffic reach this node. */
   entryCommand?: string;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
-  minimums: Pick<DefaultMinimums, "around">;
+  /** `around` runs a revocation, and adds a warning for each volume whose default minimum falls as a result. */
+  minimums: { around(revoke: () => Promise<Revoked>): Promise<Revoked & { warnings: string[] }> };
   /**
    * `offered` returns the IP addresses that a joining node should try. The list is empty if there is only the
    * advertised address.
