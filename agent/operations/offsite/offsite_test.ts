@@ -1,9 +1,13 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import { runCli } from "../../../cli/testing/run_cli.ts";
+import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { anonymousName, declaredName } from "../../../runtime/volumes/generated_names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
 import { countVanished, lostSnapshotsText } from "./lost_snapshots.ts";
+import { recoverableMounts } from "./recovery.ts";
 import {
   claimTarget,
   mayWrite,
@@ -208,6 +212,23 @@ Deno.test("each file that the target loses from snapshots/ is noticed", () => {
 Deno.test("a damaged offsite backup does not displace an intact one", () => {
   const snapshots = [...backup("1.1"), backup("1.2", { atMs: 1 })[1]];
   assert.deepEqual(expiredSnapshots(snapshots, { keep: 1, keepDaily: 1 }), []);
+});
+
+Deno.test("incomplete offsite backups do not displace a complete one that has only lost an image", () => {
+  const snapshots = [
+    ...backup("1.1", { images: ["lost"] }),
+    ...backup("1.2", { atMs: 1, isComplete: false }),
+  ];
+  assert.deepEqual(expiredSnapshots(snapshots, { keep: 1, keepDaily: 1 }), []);
+});
+
+Deno.test("a workload is recovered without its anonymous volume from 0.5.0, and the owner is told", () => {
+  const id = "a".repeat(12);
+  const mounts = ["rows", declaredName(id, "/data"), anonymousName(id, "/data")]
+    .map((source) => create(MountSchema, { type: "volume", source, target: "/data" }));
+  const recovered = recoverableMounts("db", { mounts });
+  assert.deepEqual(recovered.mounts, mounts.slice(0, 2));
+  assert.match(recovered.warnings.join(), /^workload "db" starts with an empty \/data, because/);
 });
 
 Deno.test("after the loss of the mark, new backups still count as the newest", async () => {

@@ -9,6 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { endsWithTime, nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppUrls } from "../../scheduling/apps/app_states.ts";
@@ -265,8 +266,10 @@ export class Recovery {
     // the constraint if the workload mounts host directories there, because only the operator knows where
     // their data is now.
     const node = pinnedDirectories(request).length > 0 ? request.node : "";
+    const { mounts, warnings } = recoverableMounts(name, request);
+    outcome.warnings.push(...warnings);
     try {
-      if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });
+      if (core.find(id).kind !== "found") await placer.place({ ...request, mounts, node }, { id, signal });
       outcome.running.push(name);
     } catch (error) {
       signal.throwIfAborted();
@@ -372,4 +375,21 @@ function directoryWarnings(user: string, request: VmSpawnRequest): string[] {
 
 function refusal(code: RuntimeError["code"], reason: string, cause?: unknown): RuntimeError {
   return new RuntimeError(code, `Cannot recover: ${reason}`, { cause });
+}
+
+/**
+ * Returns a workload's mounts without its anonymous volumes from releases up to 0.5.0, and a warning for each of
+ * those. No offsite backup has them, so they would keep the workload from starting on its recovered volumes.
+ */
+export function recoverableMounts(
+  name: string,
+  { mounts }: Pick<VmSpawnRequest, "mounts">,
+): { mounts: VmSpawnRequest["mounts"]; warnings: string[] } {
+  const lost = mounts.filter(({ type, source }) => type === "volume" && isAnonymous(source));
+  return {
+    mounts: mounts.filter((mount) => !lost.includes(mount)),
+    warnings: lost.map(({ source, target }) =>
+      `workload "${name}" starts with an empty ${target}, because offsite backups do not include the volume "${source}"`
+    ),
+  };
 }

@@ -184,13 +184,14 @@ export function intactIn(snapshots: readonly Snapshot[]): (backup: ClusterSnapsh
 }
 
 /**
- * Returns the backups that a policy retains. The policy is applied once to all backups, and once to only the
- * complete and intact ones, so that the others never displace these.
+ * Returns the backups that a policy retains. The policy is applied to all backups, to the complete ones, and to
+ * those that are also intact. So a backup is never displaced by one that may have less.
  */
 export function retainedIn(snapshots: readonly Snapshot[], policy: RetentionPolicy): ClusterSnapshot[] {
   const all = backupsIn(snapshots).toReversed();
-  const usable = all.filter(({ isComplete }) => isComplete).filter(intactIn(snapshots));
-  return [...new Set([all, usable].flatMap((backups) => retainedBackups(backups, policy)))];
+  const complete = all.filter(({ isComplete }) => isComplete);
+  const intact = complete.filter(intactIn(snapshots));
+  return [...new Set([all, complete, intact].flatMap((backups) => retainedBackups(backups, policy)))];
 }
 
 /** Returns the ids of the restic snapshots that no retained backup includes. */
