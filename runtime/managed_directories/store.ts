@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import { resolve } from "node:path";
 import {
   ignoreMissing,
   makeDirectory,
@@ -71,6 +72,13 @@ export interface ManagedDirectory extends VolumeAtPath {
    * must be cut off. `immutable` has the relative paths of the directories that the block has made immutable.
    */
   writeBlock?: { immutable: string[] };
+  /**
+   * Examples of paths that changed in the replaced directory after it was copied into the volume. Only
+   * conversions by releases up to 0.5.0, which did not block writes, have any.
+   */
+  lateChanges?: string[];
+  /** Number of files and directories with such changes. Release 0.4.0 did not count them. */
+  lateEdits?: { files: number; directories: number };
 }
 
 /**
@@ -115,7 +123,13 @@ export class ManagedDirectoryStore {
   /** Deletes the stored state of a managed directory. The caller must hold the directory's lock. */
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
+    await removeAll(this.editList(id));
     await syncDirectory(this.#dir);
+  }
+
+  /** Returns the absolute path of the file that lists the paths which `lateEdits` counts. */
+  editList(id: string): string {
+    return resolve(this.#dir, `${id}.edits`);
   }
 
   /**

@@ -243,6 +243,19 @@ Deno.test("a write block lasts wherever the conversion is interrupted, and can b
   }
 });
 
+Deno.test("a write block is lifted once its disk is mounted again", async () => {
+  await using site = await copiedProject();
+  await using shells = await blockedWithShells(site);
+  // As after a reboot, only the immutable attributes are left. The disk is late, and has old files beneath it.
+  await shell('umount --lazy "$1"; cd "$2"; mv disk late; mkdir -p disk/blog', site.path, site.dir);
+  await site.restart();
+  await site.blocks.lift(await site.stored());
+  assert.equal(await shell('cd "$1"; rm -r disk; mv late disk', site.dir), "");
+  await site.blocks.lift(await site.stored());
+  assert.equal(await shells.top.run("touch new data/new"), "");
+  assert.equal((await site.stored()).writeBlock, undefined);
+});
+
 Deno.test("a program that could still write prevents the write block, and is named", async () => {
   await using site = await copiedProject();
   await using user = new OpenShell();

@@ -8,7 +8,7 @@
  * - Nothing stops the writes to a file that is already open, so such a file prevents the block.
  */
 
-import { existsSync, readdirSync } from "node:fs";
+import { existsSync, lstatSync, readdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { type ForeignFile, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -59,15 +59,19 @@ export class WriteBlocks {
   /** Completes a stored write block again, after a boot or a failed conversion has removed its mounts. */
   async restore(managed: ManagedDirectory): Promise<ManagedDirectory> {
     const { id, path, writeBlock } = managed;
-    if (writeBlock === undefined || isCovered(path) || !existsSync(path)) return managed;
+    if (writeBlock === undefined || isCovered(path) || !isInPlace(managed)) return managed;
     await this.#apply(managed);
     return (await this.#mounts.store.get(id))!;
   }
 
-  /** Makes the directory writable again, and stores that. */
+  /**
+   * Makes the directory writable again, and stores that. While the directory's disk is not mounted, the
+   * block stays stored, because immutable attributes outlast a reboot and must be cleared later.
+   */
   async lift(managed: ManagedDirectory): Promise<void> {
     if (managed.writeBlock === undefined) return;
     this.remove(managed);
+    if (managed.writeBlock.immutable.length > 0 && !isInPlace(managed)) return;
     await this.#mounts.store.put({ ...managed, writeBlock: undefined });
   }
 
@@ -182,7 +186,20 @@ export async function requireNoWriters(path: string, { ignoresServices = false }
   const reason = `${
     writers.join(", ")
   } has a file there open for writing, and its later writes would be lost`;
-  throw refusal(path, `${reason}; stop that program or let it write elsewhere, and try again`);
+  const remedy = "stop that program or let it write elsewhere, and try again. " +
+    'To save the output of "hypercore" with ">" or "tee", name a file outside that directory';
+  throw refusal(path, `${reason}; ${remedy}`);
+}
+
+/**
+ * Whether the directory with the write block is at its stored path. It is not while its disk is unmounted,
+ * even if the mount point or a directory beneath it has that path.
+ */
+function isInPlace({ path, inode, original, isTaken }: ManagedDirectory): boolean {
+  // The eviction of shells gives an old directory a new inode, and its owner may have deleted it.
+  if (isTaken) return original === undefined || existsSync(dirname(dirname(original)));
+  const found = lstatSync(path, { throwIfNoEntry: false });
+  return found !== undefined && (inode === undefined || found.ino === inode);
 }
 
 function isCovered(path: string): boolean {

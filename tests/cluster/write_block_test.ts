@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { RootAccess } from "../../agent/node/root_access.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { ManagedDirectoryStore } from "../../runtime/managed_directories/store.ts";
 import { OpenShell, shell } from "../../runtime/managed_directories/testing.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { until } from "../support/until.ts";
@@ -46,7 +47,7 @@ Deno.test("no edit gets lost in the old directory of a conversion", async ({ ste
     await user.run("exec 3>>notes/today");
     assert.match(
       await cli("up --backup every=1h --yes", 1),
-      /bash \(pid \d+\) has a file there open for writing/,
+      /bash \(pid \d+\) has a file there open for writing.* with ">" or "tee", name a file outside/,
     );
     assert.equal(await user.run("exec 3>&-; touch new"), "");
   });
@@ -58,5 +59,16 @@ Deno.test("no edit gets lost in the old directory of a conversion", async ({ ste
     const [, oldDirectory] = /the old directory is at (.*)/.exec(await cli("up --backup every=1h --yes"))!;
     assert.equal(Deno.readTextFileSync(`${cwd}/notes/today`).length, Number(await confirmed));
     assert.equal(await shell('rm -r "$1"', oldDirectory), "");
+  });
+
+  await step("the edits that a conversion by 0.5.0 has left behind are still reported", async () => {
+    const store = new ManagedDirectoryStore(node.dataDir);
+    const [managed] = await store.list();
+    write(`${managed.original}/draft`, "only here");
+    await store.put({ ...managed, lateChanges: ["draft"], lateEdits: { files: 1, directories: 0 } });
+    await node.call("hypercore.v1.CoverService/Settle", { application: "blog" });
+    const shown = await cli("apps blog");
+    assert.match(shown, /1 file changed in .* such as "draft"/);
+    assert.doesNotMatch(shown, /you can delete/);
   });
 });

@@ -57,21 +57,14 @@ for (const release of RELEASES) {
   Deno.test(`the stored fields of ${release} keep number, name and type, or are reserved`, () => {
     const present = new Set(storedFields());
     const messages = storedMessages();
-    const isReserved = (line: string) => {
+    const changed = sample("fields.txt").trimEnd().split("\n").filter((line) => {
       const [message, number, name] = line.split(" ");
       const { reservedRange = [], reservedName = [] } = messages.get(message)?.proto ?? {};
-      return reservedName.includes(name) &&
-        reservedRange.some(({ start, end }) => start <= Number(number) && Number(number) < end);
-    };
-    const lines = sample("fields.txt").trimEnd().split("\n");
-    // A message is no longer read if all the fields of its type are reserved.
-    const isUnused = (message: string) => {
-      const users = lines.filter((line) => line.endsWith(` ${message.split(".").at(-1)}`));
-      return !messages.has(message) && users.length > 0 && users.every(isReserved);
-    };
-    const changed = lines.filter((line) =>
-      !present.has(line) && !isReserved(line) && !isUnused(line.split(" ")[0])
-    );
+      const isReserved = reservedRange.some(({ start, end }) =>
+        start <= Number(number) && Number(number) < end
+      );
+      return !present.has(line) && !(isReserved && reservedName.includes(name));
+    });
     assert.deepEqual(changed, []);
   });
 

@@ -1,18 +1,50 @@
 import type { HomeTie } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppHome, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
+import { shellWord } from "../../../runtime/lib/text.ts";
 
 /**
  * Returns the text that `apps` and `check` print about a managed directory: whether it currently shows the
  * volume's files, and where the directory that it replaced is kept.
  */
 export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
-  const { path, original } = folder!;
+  const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
   const advice = absence === "" ? ", which you can delete once you have checked the data" : "";
-  const rest = original === "" || isLost
+  const rest = lateChanges.length > 0 && !isLost
+    ? `; ${lateChangesText(folder!, node)}`
+    : original === "" || isLost
     ? ""
     : `; the old directory from before the conversion is ${original}${advice}`;
   return `${path} on ${node} ${state}${rest}`;
+}
+
+/**
+ * Describes what programs on `node` changed in a host directory after it had been copied into its volume: how
+ * much changed, where the changes are, and how to list them.
+ */
+function lateChangesText(
+  directory: Pick<HomeFolder, "path" | "original" | "lateChanges" | "lateEdits">,
+  node: string,
+): string {
+  const { path, original, lateChanges, lateEdits } = directory;
+  const examples = lateChanges.map((each) => JSON.stringify(each)).join(", ");
+  const location = original === ""
+    ? `on the file system below the mount at ${path}, which you can mount at a second path`
+    : `in the old directory ${original}`;
+  const listing = lateEdits
+    ? `. To list them all, run this as root on ${node}: cat ${shellWord(lateEdits.list)}`
+    : "";
+  return `${
+    lateEdits ? amountText(lateEdits) : "files"
+  } changed in ${path} after it was copied, such as ${examples}. ` +
+    `The services do not have these changes. They are ${location}; copy over what you need${listing}`;
+}
+
+function amountText({ files, directories }: { files: number; directories: number }): string {
+  return [
+    ...files > 0 ? [`${files} ${files === 1 ? "file" : "files"}`] : [],
+    ...directories > 0 ? [`${directories} ${directories === 1 ? "directory" : "directories"}`] : [],
+  ].join(" and ");
 }
 
 /**

@@ -256,13 +256,13 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   async #status(managed: ManagedDirectory) {
     const { live } = mountsOfManagedDirectory(managed);
     const state = !managed.isTaken ? "pending" : live ? "live" : "away";
-    const directory = await this.#describe(managed);
+    const { path, volume, original, problem } = await this.#describe(managed);
     const warnings = [
-      directory.original !== "" && await oldDirectoryWarning(directory),
+      original !== "" && await oldDirectoryWarning({ path, original }),
       live?.isUnbindable && !await isUnbindableInNewNamespace(managed) &&
       "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
     ];
-    return { ...directory, state, warning: warnings.filter(Boolean).join("\n") };
+    return { path, volume, original, problem, state, warning: warnings.filter(Boolean).join("\n") };
   }
 
   /** Reconciles the mounts of one managed directory. Records any error instead of throwing it. */
@@ -325,10 +325,15 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   async #describe(managed: ManagedDirectory) {
     const { id, volume, original = "" } = managed;
     const hasOldDirectory = original !== "" && await exists(original);
+    const { lateChanges = [], lateEdits }: Partial<ManagedDirectory> = hasOldDirectory || managed.isMountPoint
+      ? managed
+      : {};
     return {
       path: locationOf(managed),
       volume,
       original: hasOldDirectory ? original : "",
+      lateChanges,
+      lateEdits: lateEdits && { ...lateEdits, list: this.#store.editList(id) },
       problem: this.#problems.get(id) ?? "",
     };
   }

@@ -15,10 +15,12 @@ export function homeNodeFindings(application: string, home: AppHome | undefined)
   return home.folders.flatMap((state): Finding[] => {
     const line = { topic: "folder", subject: application, text: homeDirectoryText(state, home), remedy: "" };
     const directory = state.folder!;
+    const hasLateChanges = directory.lateChanges.length > 0;
     if (home.isLost) return [{ ...line, status: "ok", isNote: true }];
-    if (state.absence === "") return [{ ...line, status: "ok", isNote: false }];
+    if (state.absence === "") return [{ ...line, status: "ok", isNote: hasLateChanges }];
     const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
     const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
+    if (hasLateChanges) return [warning];
     // Clear `original`, so that the warning about the unavailable managed directory does not mention where
     // the old directory from before the conversion is kept. That is irrelevant to the warning.
     const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);

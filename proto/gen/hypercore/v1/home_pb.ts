@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/home.proto.
  */
 export const file_hypercore_v1_home: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIigKFVRha2VPdmVyVW51c2VkUmVxdWVzdBIPCgd2b2x1bWVzGAEgAygJIhgKFlRha2VPdmVyVW51c2VkUmVzcG9uc2UiMAoRU2VuZFVudXNlZFJlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCRIKCgJ0bxgCIAEoCSIUChJTZW5kVW51c2VkUmVzcG9uc2UiIQoPU2VuZEhvbWVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCSIjChBTZW5kSG9tZVJlc3BvbnNlEg8KB2F3YWl0ZWQYASABKAkiaAoKSG9tZVJlY29yZBIMCgRub2RlGAEgASgJEhMKC2Fza2VkX2F0X21zGAIgASgBEgwKBHJhbmsYAyABKAESKQoHZm9sZGVycxgEIAMoCzIYLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyIrwBCghIb21lTm9kZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEwoLYXNrZWRfYXRfbXMYAyABKAESEwoLaXNfbW92ZWRfaW4YBCABKAgSNgoIcmVwbGljYXMYBSADKAsyJC5oeXBlcmNvcmUudjEuSG9tZU5vZGUuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiTgoORmFpbGJhY2tSZWNvcmQSEwoLYXNrZWRfYXRfbXMYASABKAESJwoGZ3JvdXBzGAIgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCJzCgpIb21lRm9sZGVyEgwKBHBhdGgYASABKAkSDgoGdm9sdW1lGAIgASgJEhAKCG9yaWdpbmFsGAQgASgJEg8KB3Byb2JsZW0YBSABKAlKBAgGEAdKBAgHEAhSDGxhdGVfY2hhbmdlc1IKbGF0ZV9lZGl0cyLDAQoJSG9tZUdyb3VwEgwKBG5hbWUYCCABKAkSEgoKaXNfY292ZXJlZBgJIAEoCBIQCghzbG90X2lkcxgKIAMoCRIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKGAgoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2USWwoOVGFrZU92ZXJVbnVzZWQSIy5oeXBlcmNvcmUudjEuVGFrZU92ZXJVbnVzZWRSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlRha2VPdmVyVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvaG9tZS5wcm90bxIMaHlwZXJjb3JlLnYxIigKFVRha2VPdmVyVW51c2VkUmVxdWVzdBIPCgd2b2x1bWVzGAEgAygJIhgKFlRha2VPdmVyVW51c2VkUmVzcG9uc2UiMAoRU2VuZFVudXNlZFJlcXVlc3QSDwoHdm9sdW1lcxgBIAMoCRIKCgJ0bxgCIAEoCSIUChJTZW5kVW51c2VkUmVzcG9uc2UiIQoPU2VuZEhvbWVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCSIjChBTZW5kSG9tZVJlc3BvbnNlEg8KB2F3YWl0ZWQYASABKAkiaAoKSG9tZVJlY29yZBIMCgRub2RlGAEgASgJEhMKC2Fza2VkX2F0X21zGAIgASgBEgwKBHJhbmsYAyABKAESKQoHZm9sZGVycxgEIAMoCzIYLmh5cGVyY29yZS52MS5Ib21lRm9sZGVyIrwBCghIb21lTm9kZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEwoLYXNrZWRfYXRfbXMYAyABKAESEwoLaXNfbW92ZWRfaW4YBCABKAgSNgoIcmVwbGljYXMYBSADKAsyJC5oeXBlcmNvcmUudjEuSG9tZU5vZGUuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiTgoORmFpbGJhY2tSZWNvcmQSEwoLYXNrZWRfYXRfbXMYASABKAESJwoGZ3JvdXBzGAIgAygLMhcuaHlwZXJjb3JlLnYxLkhvbWVHcm91cCKQAQoKSG9tZUZvbGRlchIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghvcmlnaW5hbBgEIAEoCRIPCgdwcm9ibGVtGAUgASgJEhQKDGxhdGVfY2hhbmdlcxgGIAMoCRIrCgpsYXRlX2VkaXRzGAcgASgLMhcuaHlwZXJjb3JlLnYxLkxhdGVFZGl0cyI9CglMYXRlRWRpdHMSDQoFZmlsZXMYASABKA0SEwoLZGlyZWN0b3JpZXMYAiABKA0SDAoEbGlzdBgDIAEoCSLDAQoJSG9tZUdyb3VwEgwKBG5hbWUYCCABKAkSEgoKaXNfY292ZXJlZBgJIAEoCBIQCghzbG90X2lkcxgKIAMoCRIPCgd2b2x1bWVzGAEgAygJEhUKDWFycml2ZWRfYXRfbXMYAiABKAESDwoHaXNfYXdheRgDIAEoCBIQCghmYWlsdXJlcxgEIAEoDRIVCg1yZXR1cm5zX2F0X21zGAUgASgBEg8KB2F3YWl0ZWQYBiABKAkSDwoHZmFpbHVyZRgHIAEoCSJpCgdBcHBIb21lEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIPCgdpc19sb3N0GAMgASgIEi4KB2ZvbGRlcnMYBCADKAsyHS5oeXBlcmNvcmUudjEuSG9tZUZvbGRlclN0YXRlIlwKD0hvbWVGb2xkZXJTdGF0ZRIoCgZmb2xkZXIYASABKAsyGC5oeXBlcmNvcmUudjEuSG9tZUZvbGRlchIOCgZob2xkZXIYAiABKAkSDwoHYWJzZW5jZRgDIAEoCSJ+CgxTaGFyZWRWb2x1bWUSEwoLYXBwbGljYXRpb24YASABKAkSDgoGdm9sdW1lGAIgASgJEhUKDWRvY2tlcl92b2x1bWUYAyABKAkSDAoEcGF0aBgEIAEoCRIPCgdpc191c2VkGAUgASgIEhMKC2lzX291dGRhdGVkGAYgASgIImsKDFNoYXJlZEZvbGRlchITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHBhdGgYAyABKAkSKgoGbW91bnRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkd1YXJkZWRNb3VudDKGAgoLSG9tZVNlcnZpY2USSQoIU2VuZEhvbWUSHS5oeXBlcmNvcmUudjEuU2VuZEhvbWVSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlNlbmRIb21lUmVzcG9uc2USTwoKU2VuZFVudXNlZBIfLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZW5kVW51c2VkUmVzcG9uc2USWwoOVGFrZU92ZXJVbnVzZWQSIy5oeXBlcmNvcmUudjEuVGFrZU92ZXJVbnVzZWRSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlRha2VPdmVyVW51c2VkUmVzcG9uc2ViBnByb3RvMw", [file_hypercore_v1_origin]);
 
 /**
  * @generated from message hypercore.v1.TakeOverUnusedRequest
@@ -272,6 +272,22 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
    * @generated from field: string problem = 5;
    */
   problem: string;
+
+  /**
+   * Relative paths of some files that changed in the old host directory after it was copied to the volume.
+   * Only conversions by releases up to 0.5.0, which did not block writes, have any.
+   *
+   * @generated from field: repeated string late_changes = 6;
+   */
+  lateChanges: string[];
+
+  /**
+   * The changes made in the old host directory after it was copied to the volume. Absent if nothing has
+   * changed, or if version 0.4.0 has set up the managed directory.
+   *
+   * @generated from field: hypercore.v1.LateEdits late_edits = 7;
+   */
+  lateEdits?: LateEdits | undefined;
 };
 
 /**
@@ -280,6 +296,38 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
  */
 export const HomeFolderSchema: GenMessage<HomeFolder> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_home, 9);
+
+/**
+ * The changes that programs on the host made in an old directory after it was last copied to the volume. The
+ * volume does not have these changes.
+ *
+ * @generated from message hypercore.v1.LateEdits
+ */
+export type LateEdits = Message<"hypercore.v1.LateEdits"> & {
+  /**
+   * @generated from field: uint32 files = 1;
+   */
+  files: number;
+
+  /**
+   * @generated from field: uint32 directories = 2;
+   */
+  directories: number;
+
+  /**
+   * Path of a file on the node that lists all changed paths, one per line.
+   *
+   * @generated from field: string list = 3;
+   */
+  list: string;
+};
+
+/**
+ * Describes the message hypercore.v1.LateEdits.
+ * Use `create(LateEditsSchema)` to create a new message.
+ */
+export const LateEditsSchema: GenMessage<LateEdits> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_home, 10);
 
 /**
  * Replicas and volumes that fail back to their home node together. Times are milliseconds since the epoch.
@@ -361,7 +409,7 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
  * Use `create(HomeGroupSchema)` to create a new message.
  */
 export const HomeGroupSchema: GenMessage<HomeGroup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 10);
+  messageDesc(file_hypercore_v1_home, 11);
 
 /**
  * Where the files of an application's managed directories are.
@@ -398,7 +446,7 @@ export type AppHome = Message<"hypercore.v1.AppHome"> & {
  * Use `create(AppHomeSchema)` to create a new message.
  */
 export const AppHomeSchema: GenMessage<AppHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 11);
+  messageDesc(file_hypercore_v1_home, 12);
 
 /**
  * @generated from message hypercore.v1.HomeFolderState
@@ -430,7 +478,7 @@ export type HomeFolderState = Message<"hypercore.v1.HomeFolderState"> & {
  * Use `create(HomeFolderStateSchema)` to create a new message.
  */
 export const HomeFolderStateSchema: GenMessage<HomeFolderState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 12);
+  messageDesc(file_hypercore_v1_home, 13);
 
 /**
  * A volume of another application that several projects shared in Docker.
@@ -481,7 +529,7 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
  * Use `create(SharedVolumeSchema)` to create a new message.
  */
 export const SharedVolumeSchema: GenMessage<SharedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 13);
+  messageDesc(file_hypercore_v1_home, 14);
 
 /**
  * A managed directory of another application.
@@ -519,7 +567,7 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
  * Use `create(SharedFolderSchema)` to create a new message.
  */
 export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_home, 14);
+  messageDesc(file_hypercore_v1_home, 15);
 
 /**
  * Calls between nodes that move volumes, for example back to their home node. Implemented in
