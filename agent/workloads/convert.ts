@@ -27,6 +27,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     generation: BigInt(record.generation),
     restarts: record.restarts,
     hasWrittenToSocket: workload.hasWrittenToSocket,
+    copyProblem: workload.copyProblem,
     crashes: workload.crashes,
     exposedPort: record.exposedPort,
     givenUp: givenUp?.reason,

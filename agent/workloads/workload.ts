@@ -149,6 +149,8 @@ export class Workload {
   diskWarning?: string;
   /** Whether the workload has tried to change something through Docker's socket since the agent started. */
   hasWrittenToSocket = false;
+  /** Why the edits of the workload's mounted files could not be stored for other nodes. */
+  copyProblem?: string;
   /** Set while the workload is evicted, because a fault of the node keeps it from serving. */
   givenUp?: WorkloadEviction;
   /**
@@ -348,6 +350,13 @@ export class Workload {
   setEvicted(givenUp: WorkloadEviction | undefined): void {
     if (this.givenUp?.reason === givenUp?.reason && this.givenUp?.hasEnded === givenUp?.hasEnded) return;
     this.givenUp = givenUp;
+    this.version++;
+    this.#changed(this);
+  }
+
+  setCopyProblem(reason: string | undefined): void {
+    if (this.copyProblem === reason) return;
+    this.copyProblem = reason;
     this.version++;
     this.#changed(this);
   }

@@ -6,7 +6,7 @@ import type { Snapshot } from "./snapshot.ts";
 /**
  * Returns a warning for each mount whose source was replaced on the host while its workload was running. Such
  * mounts are known only if the nodes were probed. Also warns about each service that has tried to change
- * something through the read-only Docker socket.
+ * something through the read-only Docker socket, and about edited files that other nodes would not get.
  */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {
@@ -27,8 +27,23 @@ export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "wo
     }));
   });
   findings.push(...workloads.filter(({ state }) => state.hasWrittenToSocket).map(socketFinding));
+  findings.push(...workloads.filter(({ state }) => state.copyProblem !== "").map(outdatedCopyFinding));
   // Report a problem only once for all replicas of a service on the same node.
   return [...new Map(findings.map((each) => [`${each.subject} ${each.aspect}`, each])).values()];
+}
+
+function outdatedCopyFinding(workload: Snapshot["workloads"][number]): Finding {
+  const service = workload.request.replica?.service;
+  return {
+    status: "warning",
+    topic: "mount",
+    subject: ownerOf(workload).subject,
+    aspect: `${service} stored-copy`,
+    text:
+      `a failover would give ${service} older files, because the edits of its mounted files are not stored. ` +
+      workload.state.copyProblem,
+    remedy: "remove that cause; the agent keeps trying to store the edits",
+  };
 }
 
 function socketFinding(workload: Snapshot["workloads"][number]): Finding {
