@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { MAX_CONTENT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
@@ -26,14 +27,14 @@ Deno.test("a service keeps the edits of its mounted files on other nodes", async
       return create(container, options);
     };
   }
-  const cli = async (line: string, expectedCode = 0) => {
+  const cli = async (line: string, expectedCode: number | null = 0) => {
     const env = {
       HYPERCORE_API: `127.0.0.1:${home.running.apiAddress.port}`,
       HYPERCORE_DATA_DIR: home.dataDir,
     };
     const files = { [`${home.dataDir}/${TOKEN_FILE}`]: "root" };
     const { code, out, err } = await runCli(line.split(" "), { env, files, cwd: `${dir}/shop` });
-    assert.equal(code, expectedCode, out + err);
+    assert.equal(code, expectedCode ?? code, out + err);
     return out + err;
   };
   const write = (path: string, text: string) => Deno.writeTextFileSync(`${dir}/shop/${path}`, text);
@@ -81,6 +82,21 @@ Deno.test("a service keeps the edits of its mounted files on other nodes", async
     await cli("up");
   });
 
+  await step("check warns for as long as edits cannot be stored", async () => {
+    const warning = /a failover would give web older files[^]*the\s+disk\s+has\s+failed/;
+    const check = () => cli("check shop", null);
+    const { addContents } = AppStore.prototype;
+    try {
+      AppStore.prototype.addContents = () => Promise.reject(new Error("the disk has failed"));
+      write("users", "cyd");
+      await until("it warns", async () => warning.test(await check()));
+    } finally {
+      AppStore.prototype.addContents = addContents;
+    }
+    await cli("restart web");
+    await until("the warning is gone", async () => !warning.test(await check()));
+  });
+
   await step("a failover has the edits that the home node has noticed by itself", async () => {
     const records = () =>
       JSON.stringify(others[0].running.cluster.core.list()[0].workload.sourceRequest!.files);
@@ -94,4 +110,38 @@ Deno.test("a service keeps the edits of its mounted files on other nodes", async
     await until("the service has failed over", () => "/users" in copies);
     assert.equal(copies["/users"], "bob");
   });
+});
+
+Deno.test("an edit of a path that root's deploy does not copy is neither stored nor left behind", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const rootToken = "the-token-in-the-data-dir";
+  const { nodes: [node] } = stack.use(await startNodes(["n1"], () => ({ parts: { token: rootToken } })));
+  node.engine.onExec = withoutShell();
+  const cli = async (line: string) => {
+    const env = {
+      HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: node.dataDir,
+    };
+    const files = { [`${node.dataDir}/${TOKEN_FILE}`]: rootToken };
+    const { code, out, err } = await runCli(line.split(" "), { env, files, cwd: `${dir}/shop` });
+    assert.equal(code, 0, out + err);
+    return out;
+  };
+  Deno.mkdirSync(`${dir}/shop`);
+  Deno.writeTextFileSync(`${dir}/shop/users`, "ann");
+  for (const volume of ["./users:/users:ro", "./users:/users"]) {
+    const web = { image: "web:1", healthcheck: { test: ["CMD", "true"] }, volumes: [volume] };
+    Deno.writeTextFileSync(`${dir}/shop/compose.yaml`, JSON.stringify({ services: { web } }));
+    await cli("up");
+  }
+  await cli(`rollback --yes --token ${(await cli("token create ci --role operate")).trim()}`);
+  const copies = () =>
+    node.running.cluster.core.list().flatMap(({ workload }) => workload.sourceRequest!.files);
+  await until("the replica has its earlier copy", () => copies().length === 1);
+  Deno.writeTextFileSync(`${dir}/shop/users`, "a secret");
+  await until("the copy is dropped", () => copies().length === 0);
 });

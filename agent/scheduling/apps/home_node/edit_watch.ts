@@ -1,6 +1,7 @@
 /** Notices edits of mounted paths by polling their metadata, which costs less than reading the files. */
 
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 
 /** Number of entries after which a listing stops. A path with that many is too large for a stored copy. */
 const MAX_ENTRIES = 1_100;
@@ -8,6 +9,9 @@ const MAX_ENTRIES = 1_100;
 const ENTRIES_PER_TICK = 100;
 /** Number of ticks after which files that keep changing are stored anyway, or a failed attempt is repeated. */
 export const PATIENCE_TICKS = 15;
+
+/** Number of times that files are read before they are accepted although they keep changing. */
+export const MAX_READS = 10;
 
 /** Decides when the paths of one application are examined, and when their files must be read. */
 export class EditWatch {
@@ -47,6 +51,22 @@ export class EditWatch {
     // An edit within the resolution of file times is invisible, so only a settled state can be trusted.
     if (this.#isSettled) this.#stored = this.#seen;
     this.#pauseTicks = this.#idleTicks;
+  }
+}
+
+/**
+ * Returns the result of `read` once a path has not changed from before the read until after a pause, so that
+ * a half-written file is not taken for the edit. Returns the last result if the path keeps changing.
+ */
+export async function readSettled<T>(
+  path: string,
+  { read, pause }: { read: (path: string) => Promise<T>; pause: () => Promise<void> },
+): Promise<T> {
+  for (let reads = 1;; reads++) {
+    const before = await metadataAt(path);
+    const result = await read(path);
+    await pause();
+    if (reads === MAX_READS || isDeepStrictEqual(await metadataAt(path), before)) return result;
   }
 }
 

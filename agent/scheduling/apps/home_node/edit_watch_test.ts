@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { EditWatch, PATIENCE_TICKS } from "./edit_watch.ts";
+import { EditWatch, MAX_READS, PATIENCE_TICKS, readSettled } from "./edit_watch.ts";
 
 /** Returns the ticks at which the files are read, given the state at each tick. */
 function reads(states: readonly string[], { entries = 1, fails = false } = {}): number[] {
@@ -26,4 +26,18 @@ Deno.test("a failed attempt to store an edit is repeated after a pause", () => {
 
 Deno.test("a large tree is examined less often, until it has changed", () => {
   assert.deepEqual(reads([..."aabbbbbbbb"], { entries: 500 }), [1, 8]);
+});
+
+Deno.test("a file that is being written is read again, but not forever", async () => {
+  await using stack = new AsyncDisposableStack();
+  const path = stack.adopt(await Deno.makeTempFile(), (path) => Deno.remove(path));
+  const readWhileWriting = (parts: string[]) =>
+    readSettled(path, {
+      read: (path) => Deno.readTextFile(path),
+      async pause() {
+        if (parts.length > 0) await Deno.writeTextFile(path, parts.shift()!, { append: true });
+      },
+    });
+  assert.equal(await readWhileWriting(["ann", " bob"]), "ann bob");
+  assert.equal(await readWhileWriting(Array(2 * MAX_READS).fill("!")), `ann bob${"!".repeat(MAX_READS - 1)}`);
 });

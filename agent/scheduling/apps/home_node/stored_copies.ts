@@ -11,6 +11,7 @@ import {
   type VmSpawnRequest,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { sleep } from "../../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../../runtime/lib/locks.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
@@ -23,11 +24,15 @@ import type { AppGarbage } from "../app_garbage.ts";
 import { refusal } from "../check_application.ts";
 import { outcomeOf } from "../rollout_stream.ts";
 import { type SmallContent, smallContent } from "./path_contents.ts";
-import { EditWatch, metadataAt } from "./edit_watch.ts";
+import { EditWatch, metadataAt, readSettled } from "./edit_watch.ts";
 import { applySourceChanges, type SourceChangesOptions } from "./source_changes.ts";
 
 /** Interval between two looks at the paths, in milliseconds. */
 const POLL_MS = 1_000;
+/** How long a path must stay unchanged after it was read for storing, in milliseconds. */
+const SETTLE_MS = 250;
+/** Maximum length of the reason for a failed update, which all nodes receive, in characters. */
+const MAX_PROBLEM_LENGTH = 300;
 
 export interface StoredCopiesOptions extends SourceChangesOptions {
   nodeName: string;
@@ -43,9 +48,11 @@ interface CopiedPath {
   mount: Mount;
   /** The template of the replica's service, from which a failover starts the replica. */
   template: VmSpawnRequest;
+  /** Whether the plan of root's latest deployment has said that other nodes get a copy. A token's rollback does not change that. */
+  mayBeCopied: boolean;
 }
 
-/** A path whose stored copy is out of date. `content` is absent if the path has outgrown a copy. */
+/** A path whose stored copy is out of date. `content` is absent if the path has outgrown a copy, or may not be copied. */
 interface EditedPath extends CopiedPath {
   content: SmallContent | undefined;
 }
@@ -57,8 +64,6 @@ export class StoredCopies implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** By application. */
   readonly #watches = new Map<string, EditWatch>();
-  /** Why the latest update has failed, by application. */
-  readonly #problems = new Map<string, string>();
 
   constructor(options: StoredCopiesOptions) {
     this.#options = options;
@@ -92,14 +97,13 @@ export class StoredCopies implements AsyncDisposable {
       );
       for (const name of this.#watches.keys().filter((name) => !applications.has(name))) {
         this.#watches.delete(name);
-        this.#problems.delete(name);
       }
       for (const name of applications) if (!this.#turns.isBusy(name)) void this.#poll(name);
     }
   }
 
   async #poll(application: string): Promise<void> {
-    const { store, log } = this.#options;
+    const { store } = this.#options;
     const watch = this.#watches.get(application) ?? new EditWatch();
     this.#watches.set(application, watch);
     if (!watch.tick()) return;
@@ -112,28 +116,45 @@ export class StoredCopies implements AsyncDisposable {
       if (!watch.isDue(state, entries.flat().length)) return;
       await this.#update(application);
       watch.stored();
-      this.#problems.delete(application);
     };
-    await this.#turns.run(application, look).catch((error) => {
-      const reason = reasonOf(error);
-      if (this.#closing.signal.aborted || this.#problems.get(application) === reason) return;
-      this.#problems.set(application, reason);
-      log.warn("cannot store the edited files of an application", { application, reason });
-    });
+    await this.#turns.run(application, look).catch((error) => this.#report(application, reasonOf(error)));
   }
 
   async #update(application: string): Promise<void> {
+    await this.#storeEdits(application).catch((error) => {
+      this.#report(application, reasonOf(error));
+      throw error;
+    });
+    this.#report(application, undefined);
+  }
+
+  /** Publishes with the replicas why their stored copies are out of date, or that they are current. */
+  #report(application: string, problem: string | undefined): void {
+    const { manager, nodeName, log } = this.#options;
+    if (this.#closing.signal.aborted) return;
+    const reason = problem?.slice(0, MAX_PROBLEM_LENGTH);
+    const replicas = manager.list().filter(({ spec }) => spec.replica?.application === application);
+    if (reason !== undefined && !replicas.some(({ copyProblem }) => copyProblem === reason)) {
+      log.warn("cannot store the edited files of an application", { application, reason });
+    }
+    for (const each of replicas) {
+      each.setCopyProblem(copiedMounts(each.record.request, nodeName).length > 0 ? reason : undefined);
+    }
+  }
+
+  async #storeEdits(application: string): Promise<void> {
     const { nodeId, locks, garbage } = this.#options;
     const { signal } = this.#closing;
     const action = `store the edited files of "${application}"`;
-    if ((await this.#editedPaths(application)).length === 0) return;
+    if ((await this.#editedPaths(application, smallContent)).length === 0) return;
     signal.throwIfAborted();
     // Delete the copies that the previous update has replaced. Until now, other nodes may have needed them.
     await garbage.collect(application);
     const lock = await locks.take(application, { action, signal, by: "the storing of edited files" });
     try {
       // Look again, because taking the lock has fetched the application's latest records.
-      const edited = await this.#editedPaths(application);
+      const settling = { read: smallContent, pause: () => sleep(SETTLE_MS, signal) };
+      const edited = await this.#editedPaths(application, (path) => readSettled(path, settling));
       await this.#store(application, { edited, action }).catch((error) => {
         if (!(error instanceof RuntimeError) || error.code !== "exhausted") throw error;
         return this.#store(application, {
@@ -178,7 +199,7 @@ export class StoredCopies implements AsyncDisposable {
       keepsRevisions: outcomeOf(application, key, store) === undefined,
     });
     for (const { service, path } of changes.filter(({ pins }) => pins)) {
-      log.warn("a service stays on this node, because a path is too large to copy", {
+      log.warn("a service stays on this node, because an edited path cannot be copied", {
         application,
         service,
         path,
@@ -186,16 +207,21 @@ export class StoredCopies implements AsyncDisposable {
     }
   }
 
-  async #editedPaths(application: string): Promise<EditedPath[]> {
-    const edited: EditedPath[] = [];
-    for (const [source, paths] of Map.groupBy(this.#pathsOf(application), ({ mount }) => mount.source)) {
-      if (!await this.#isPresent(source)) continue;
-      const content = await smallContent(source);
+  async #editedPaths(application: string, read: typeof smallContent): Promise<EditedPath[]> {
+    const bySource = Map.groupBy(this.#pathsOf(application), ({ mount }) => mount.source);
+    const edited = await Promise.all(Array.from(bySource, async ([source, paths]) => {
+      if (!await this.#isPresent(source)) return [];
+      const content = await read(source);
+      // A path that has vanished meanwhile was read as an empty directory.
+      if (!await this.#isPresent(source)) return [];
       const isStale = ({ workload, template, mount }: CopiedPath) =>
         [workload.record.request, template].some((request) => !this.#hasCopy(request, { mount, content }));
-      edited.push(...paths.filter(isStale).map((each) => ({ ...each, content })));
-    }
-    return edited;
+      return paths.filter(isStale).map((each) => ({
+        ...each,
+        content: each.mayBeCopied ? content : undefined,
+      }));
+    }));
+    return edited.flat();
   }
 
   /**
@@ -219,7 +245,6 @@ export class StoredCopies implements AsyncDisposable {
       stored?.length === data.length && stored.every((byte, at) => byte === data[at]);
   }
 
-  /** Returns only paths of root's latest deployment, whose plan has said that other nodes get a copy. */
   #pathsOf(application: string): CopiedPath[] {
     const { manager, store, nodeName } = this.#options;
     if (store.record(application)?.isRemoving !== false) return [];
@@ -230,9 +255,14 @@ export class StoredCopies implements AsyncDisposable {
         const template = mounts.length === 0 ? undefined : store.templateOf(application, workload.id);
         if (template === undefined || !workload.record.isComplete) return [];
         const deployed = store.folders(application).rootMounts.map(({ mount }) => mount!);
-        const isRoots = ({ source }: Mount) =>
-          deployed.some((each) => each.source === source && each.home === nodeName);
-        return mounts.filter(isRoots).map((mount) => ({ workload, service, mount, template }));
+        const allowed = copiedMounts({ mounts: deployed }, nodeName).map(({ source }) => source);
+        return mounts.map((mount) => ({
+          workload,
+          service,
+          mount,
+          template,
+          mayBeCopied: allowed.includes(mount.source),
+        }));
       },
     );
   }
