@@ -37,7 +37,7 @@ import {
 } from "./core/limits.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import { begin } from "./core/next_steps.ts";
-import { withoutPorts } from "./core/take_over.ts";
+import { withoutPorts } from "./changes/take_over.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { followRollout } from "./rollout_stream.ts";

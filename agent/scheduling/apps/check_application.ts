@@ -19,7 +19,7 @@ import { checkNoTtl } from "../../spec/ttl.ts";
 import { isVm } from "../../spec/vm.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_PRIVATE_LABELS_LENGTH, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
-import { takeOverProblem } from "./core/take_over.ts";
+import { takeOverProblem } from "./changes/take_over.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;

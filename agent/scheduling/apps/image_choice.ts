@@ -1,9 +1,7 @@
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { OnBehalf } from "../../rpc/principal.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
-import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { pinIfPrivileged } from "../../storage/images/privileged_images.ts";
 import { refusal } from "./check_application.ts";
@@ -18,31 +16,19 @@ import {
   takenVersions,
 } from "./core/image_versions.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
-import { LoadedImageChoice } from "./loaded_image_choice.ts";
+import { LoadedImageChoice, type LoadedImages, type LoadedRequest } from "./versions/loaded_image_choice.ts";
 
 export interface ImageChoiceOptions {
   versions: ImageVersionRecords;
   images: Pick<Images, "resolve" | "names">;
-  imageRecords: Pick<ImageRecords, "get" | "resolve" | "list" | "put">;
+  imageRecords: LoadedImages;
   nowMs: () => number;
 }
 
 /** Input for choosing the image versions in a change of an application. */
-export interface ChoiceRequest extends OnBehalf {
+export interface ChoiceRequest extends LoadedRequest {
   services: readonly Service[];
-  /** The services before the change. */
-  before: readonly Service[];
-  /** Returns the effective pull policy of a service, or undefined if the service keeps its current image. */
-  policyOf?: (service: Service) => string | undefined;
-  /**
-   * Whether services keep the built images that they already run (`--no-build`). See
-   * `DeployRequest.keeps_builds`.
-   */
-  keepsBuilds?: boolean;
-  /** Name of the service that gets a new image from `hypercore update`. */
-  updated?: string;
   isRollback?: boolean;
-  action: string;
   isDryRun?: boolean;
   signal?: AbortSignal;
 }

@@ -3,7 +3,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type AppImages, AppImagesSchema, type DataImages } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import type { Run } from "./core/image_history.ts";
+import type { Run } from "./versions/core/image_history.ts";
 import type { KnownVersion, RunImage } from "./core/image_versions.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "./core/limits.ts";
 

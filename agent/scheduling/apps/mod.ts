@@ -4,7 +4,7 @@
  * with the state of the cluster. core/ makes the controller's decisions, without I/O.
  *
  * managed_directories/ has the rules for an application's managed directories, and home_node/ chooses and
- * changes its home node.
+ * changes its home node. versions/ keeps earlier images and builds from returning unasked.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
@@ -82,7 +82,7 @@ import { AppWatcher } from "./app_watcher.ts";
 import { DataImages } from "./backups/data_images.ts";
 import { AppBackups } from "./backups/mod.ts";
 import { RestorePoints } from "./backups/restore_points.ts";
-import { DataHistory } from "./data_history.ts";
+import { DataHistory } from "./versions/data_history.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";

@@ -56,7 +56,7 @@ import {
   replicaRequest,
   shareFiles,
 } from "./core/start_plan.ts";
-import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
+import { takeOverNodes, withoutPorts } from "./changes/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./home_node/left_volumes.ts";
 import { findSingleWorkers } from "./changes/single_workers.ts";

@@ -46,7 +46,7 @@ import { checkAuthor, checkTokenSources } from "./home_node/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home_node/staying_services.ts";
-import type { DataHistory } from "./data_history.ts";
+import type { DataHistory } from "./versions/data_history.ts";
 import { checkGrants } from "./app_grants.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {

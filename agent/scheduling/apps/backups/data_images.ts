@@ -7,7 +7,7 @@ import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 import { imageOf, isRecorded, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas } from "../core/situation.ts";
-import type { DataHistory } from "../data_history.ts";
+import type { DataHistory } from "../versions/data_history.ts";
 import type { ImageVersionRecords } from "../image_version_records.ts";
 
 export interface DataImagesOptions {

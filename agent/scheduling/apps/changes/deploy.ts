@@ -24,7 +24,7 @@ import {
 import type { CopiesChoice } from "../../../storage/mirrors/core/mirror_settings.ts";
 import { choiceAfter, type Undeclared, undeclaredOf } from "../core/copies.ts";
 import { mergeServices, orphanProblem, sideJobs } from "../merge.ts";
-import { withTakenImage } from "../core/take_over.ts";
+import { withTakenImage } from "./take_over.ts";
 import type { ChoiceRequest } from "../image_choice.ts";
 import { ProjectGuard } from "../home_node/project_guard.ts";
 import { checkTokenSources } from "../home_node/token_changes.ts";

@@ -32,7 +32,7 @@ import type { ChoiceRequest, ImageChoice } from "../image_choice.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { DataGuard } from "../origins/mod.ts";
 import type { DataImages } from "../backups/data_images.ts";
-import type { DataHistory, LaterDataConsent } from "../data_history.ts";
+import type { DataHistory, LaterDataConsent } from "../versions/data_history.ts";
 import type { Preflight } from "../preflight.ts";
 import type { ExternalVolumesOptions } from "./external_volumes.ts";
 

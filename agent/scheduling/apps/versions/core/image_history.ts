@@ -8,10 +8,10 @@
  *
  * @module
  */
-import type { ImageRun } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonDirectory } from "../../../spec/directories.ts";
-import { isWithin } from "../../../spec/mounts.ts";
-import { isRecorded, isSameImage, type RunImage } from "./image_versions.ts";
+import type { ImageRun } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commonDirectory } from "../../../../spec/directories.ts";
+import { isWithin } from "../../../../spec/mounts.ts";
+import { isRecorded, isSameImage, type RunImage } from "../../core/image_versions.ts";
 
 /** Maximum number of entries in a history for each service. The least recently used are dropped. */
 export const MAX_RUNS_PER_SERVICE = 20;

@@ -1,18 +1,36 @@
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
-import type { OnBehalf } from "../../rpc/principal.ts";
-import { ownerOfImage } from "../../storage/images/built_images.ts";
-import type { NamedImage } from "../../storage/images/image_records.ts";
-import { refusal } from "./check_application.ts";
-import { keptDigest } from "./core/image_versions.ts";
-import type { ChoiceRequest, ImageChoiceOptions } from "./image_choice.ts";
-import { ignoreFullQuota } from "./image_version_records.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { parseReference } from "../../../../runtime/image/reference.ts";
+import type { OnBehalf } from "../../../rpc/principal.ts";
+import { ownerOfImage } from "../../../storage/images/built_images.ts";
+import type { ImageRecords, NamedImage } from "../../../storage/images/image_records.ts";
+import { refusal } from "../check_application.ts";
+import { keptDigest } from "../core/image_versions.ts";
+import { ignoreFullQuota } from "../image_version_records.ts";
+
+/** The records of the images that clients have built or loaded. */
+export type LoadedImages = Pick<ImageRecords, "get" | "resolve" | "list" | "put">;
+
+/** What a change of an application says about its built and loaded images. */
+export interface LoadedRequest extends OnBehalf {
+  /** The services before the change. */
+  before: readonly Service[];
+  /** Returns the effective pull policy of a service, or undefined if the service keeps its current image. */
+  policyOf?: (service: Service) => string | undefined;
+  /**
+   * Whether services keep the built images that they already run (`--no-build`). See
+   * `DeployRequest.keeps_builds`.
+   */
+  keepsBuilds?: boolean;
+  /** Name of the service that gets a new image from `hypercore update`. */
+  updated?: string;
+  action: string;
+}
 
 /** Chooses the versions of images that clients have built or loaded, and that no registry has. */
 export class LoadedImageChoice {
-  readonly #records: ImageChoiceOptions["imageRecords"];
+  readonly #records: LoadedImages;
 
-  constructor(records: ImageChoiceOptions["imageRecords"]) {
+  constructor(records: LoadedImages) {
     this.#records = records;
   }
 
@@ -52,7 +70,7 @@ export class LoadedImageChoice {
   }
 
   /** Returns the digest of a service's loaded or built image, or "" if there is none yet. */
-  digestOf(application: string, { name, template }: Service, request: ChoiceRequest): string {
+  digestOf(application: string, { name, template }: Service, request: LoadedRequest): string {
     const { keepsBuilds, before, updated, by, action } = request;
     const { imageRef } = template!;
     const latestDigest = this.#records.resolve(imageRef) ?? "";
@@ -75,7 +93,7 @@ export class LoadedImageChoice {
   skippedBuild(
     application: string,
     service: Service,
-    { policyOf, by }: ChoiceRequest,
+    { policyOf, by }: LoadedRequest,
   ): string | undefined {
     const { imageRef, imageDigest } = service.template!;
     const latest = isBuild(imageRef) ? this.#records.get(imageRef) : undefined;

@@ -8,10 +8,10 @@ import type { Application, Service, TakeOver } from "../../../../proto/gen/hyper
 import { isDigest } from "../../../../runtime/image/manifest.ts";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
-import type { FreeCapacities } from "./packing.ts";
-import { replicaCount } from "./releases.ts";
-import type { Successor } from "./rolling_capacity.ts";
-import { planCapacity } from "./capacity_plan.ts";
+import type { FreeCapacities } from "../core/packing.ts";
+import { replicaCount } from "../core/releases.ts";
+import type { Successor } from "../core/rolling_capacity.ts";
+import { planCapacity } from "../core/capacity_plan.ts";
 
 /**
  * Returns why the host names and image digests of a migration from Docker do not fit the application, or

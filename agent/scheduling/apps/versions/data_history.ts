@@ -1,17 +1,17 @@
 import { posix } from "node:path";
-import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { numberOf } from "../../cluster/state/core/revision_key.ts";
-import { writtenDirectories } from "../../spec/directories.ts";
-import { exclusiveShares } from "../../spec/shares.ts";
-import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import type { AppStore } from "./app_store.ts";
-import { variantsOf } from "./app_volumes.ts";
+import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
+import { exclusiveShares } from "../../../spec/shares.ts";
+import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
+import type { AppStore } from "../app_store.ts";
+import { variantsOf } from "../app_volumes.ts";
 import { afterRestore, type DataUse, laterRun, type Run, withUses } from "./core/image_history.ts";
-import { imageNames, imageOf, isSameImage, type RunImage } from "./core/image_versions.ts";
-import { desiredReplicas, slotIdOf } from "./core/situation.ts";
-import type { ImageVersionRecords } from "./image_version_records.ts";
+import { imageNames, imageOf, isSameImage, type RunImage } from "../core/image_versions.ts";
+import { desiredReplicas, slotIdOf } from "../core/situation.ts";
+import type { ImageVersionRecords } from "../image_version_records.ts";
 
 export interface DataHistoryOptions {
   store: Pick<AppStore, "rollout" | "revision" | "revisions" | "desiredReleases" | "folders">;
