@@ -131,7 +131,8 @@ export class AppCluster {
       const rollout = first.rollout(name)?.value;
       if (views.some((view) => view.record(name)?.revision !== desired)) return `${name}: the nodes differ`;
       if (rollout?.revision !== desired || rollout?.phase === "rolling") return `${name} is rolled out`;
-      const expected = [...rollout!.servingIds].sort().join();
+      const expected = rollout!.servingIds.filter((id) => !rollout!.leftStoppedIds.includes(id)).sort()
+        .join();
       const running = this.#containers(name).map(({ id }) => id).sort().join();
       if (running !== expected) return `${name}: ${running} run instead of ${expected} (${rollout!.phase})`;
       if (rollout!.servingIds.length !== REPLICAS + 2) {

@@ -82,7 +82,7 @@ export class AppNode implements AppsView {
     const key = revisionKey(number, newId());
     const releases = releasesOf(services, {
       bases: bases.filter((each) => each !== undefined),
-      isUsable: (id) => !this.isStopped(id),
+      isUsable: (id) => !this.isStopped(id) && !rollout?.leftStoppedIds.includes(id),
       newId,
     });
     const revision = create(AppRevisionSchema, {
@@ -201,6 +201,15 @@ export class AppNode implements AppsView {
         if (canary === "no-stop") return done();
         return this.#stop(step.id, done);
       case "write":
+        if (step.crashing?.length) {
+          // A simulated node cannot stop a container in place, so it removes the container.
+          const [{ nodeId, workload: { id, generation } }, ...crashing] = step.crashing;
+          const halt = { kind: "halt", id, nodeId, generation: Number(generation) } as const;
+          return this.#perform(
+            { application, key: "write", step: halt },
+            () => this.#perform({ application, key: "write", step: { ...step, crashing } }, done),
+          );
+        }
         if (step.partial !== undefined) {
           this.#records.put(`app-revision/${application}/${step.rollout.serving}`, step.partial);
         }

@@ -318,13 +318,16 @@ export const DEPLOY_KEYS: KeyReaders = {
       } else if (key !== "failure_action" || textOf(entry) !== "rollback") {
         project.notes.detail(
           entry,
-          "it has no effect; an update is rolled back as soon as one new replica fails",
+          "it has no effect; an update is rolled back as soon as one new replica fails, unless it may have changed data",
         );
       }
     }
   },
   rollback_config(value, { project }) {
-    project.notes.detail(value, "it has no effect; a failed update is rolled back automatically");
+    project.notes.detail(
+      value,
+      "it has no effect; a failed update is rolled back automatically, unless it may have changed data",
+    );
   },
 };
 
