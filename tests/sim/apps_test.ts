@@ -48,7 +48,8 @@ Deno.test("the rescheduler alone replaces a new replica whose node fails during 
 });
 
 Deno.test("a simulated stateful set never has two members down, whatever becomes of its updates", () => {
-  for (let seed = 1; seed <= 3; seed++) {
+  // With the seed 6, a node gets the record of a rollout before the record of its application.
+  for (const seed of [1, 2, 6]) {
     const world = new ClusterWorld({ seed, nodes: 5, profile: "lan", quorum: "majority", skewMs: 10_000 });
     const apps = new AppCluster(world);
     const members = ["a", "b", "c"];

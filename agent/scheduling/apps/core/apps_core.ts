@@ -224,6 +224,11 @@ export class AppsCore {
     }
     if (target === undefined) return [];
     const isBegun = known?.revision === record.revision;
+    // Records arrive in any order. Wait for the application's record if the rollout is of a newer revision,
+    // and for the serving revision, without which a rollout cannot tell which replicas have data.
+    const isAhead = known?.phase === "rolling" && (numberOf(known.revision) > numberOf(record.revision) ||
+      (known.serving !== "" && view.revision(application, known.serving) === undefined));
+    if (isAhead && !memory.hasHeld(`ahead ${known.revision} ${known.serving}`, ARRIVAL_MS, nowMs)) return [];
     const rollout = isBegun ? known : {
       ...begin(known, record.revision, nowMs),
       isWithheld: target.isWithheld,
