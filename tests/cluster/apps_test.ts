@@ -340,7 +340,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
     for (const { engine } of nodes) engine.images!.add("db:2");
     assert.equal((await blog(version("db:1", "web:1"))).problem, "");
     const { problem } = await blog(version("db:2", "web:missing"));
-    assert.match(problem!, /The new version of "store" is left running.*"hypercore rollback blog 1 --yes"/);
+    assert.match(
+      problem!,
+      /The new version of "store" is left running.*"hypercore rollback blog 1 --yes".*has no backup/,
+    );
     assert.deepEqual((await state()).revisions.map(({ status }) => status), ["partly serving", "replaced"]);
     assert.equal((await follow(second.scale({ application: "blog", replicas: { web: 2 } }))).problem, "");
     assert.deepEqual(await images(), ["db:2", "web:1"]);

@@ -44,9 +44,9 @@ import {
   unavailableIds,
 } from "./core/problems.ts";
 import type { ImageChoice } from "./image_choice.ts";
-import { keptText } from "./kept_text.ts";
+import { keptText, type KeptTextSources } from "./kept_text.ts";
 
-export interface AppStatesOptions {
+export interface AppStatesOptions extends Pick<KeptTextSources, "hasBackups"> {
   store: AppStore;
   core: Pick<ClusterCore, "replicas" | "nodes">;
   volumeRecords: Pick<VolumeRecords, "holders" | "get">;

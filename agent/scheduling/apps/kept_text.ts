@@ -10,6 +10,14 @@ import { isStoppedInPlace, observe, type Observed } from "./core/problems.ts";
 import { survivorsOf } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 
+/** What {@linkcode keptText} reads. */
+export interface KeptTextSources {
+  store: AppStore;
+  core: Pick<ClusterCore, "replicas">;
+  /** Returns whether one of an application's volumes has ever been backed up. */
+  hasBackups(application: string): boolean;
+}
+
 /** The sentence for each state of the services that keep their new version. */
 const SENTENCES = {
   stopped: (names: string) =>
@@ -25,7 +33,7 @@ const SENTENCES = {
  */
 export function keptText(
   application: string,
-  { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
+  { store, core, hasBackups }: KeptTextSources,
 ): string {
   const rollout = store.rollout(application)?.value;
   // There is nothing to report unless the rollout has failed. Nor is there after a failed migration from
@@ -55,9 +63,11 @@ export function keptText(
     serving!;
   const before = new Date(Number(update.createdAtMs)).toISOString();
   const rollback = `hypercore rollback ${application} ${number}`;
+  const restore = hasBackups(application)
+    ? `For the data from before the update, run "hypercore backup restore ${application} --at ${before}" first`
+    : 'The application has no backup, so "backup restore" cannot bring back the earlier data';
   return `${sentences}${others}. Fix the cause and deploy again, or go back. ` +
-    `"${rollback} --yes" starts the old version on the data as it is then. ` +
-    `For the data from before the update, run "hypercore backup restore ${application} --at ${before}" first`;
+    `"${rollback} --yes" starts the old version on the data as it is then. ${restore}`;
 }
 
 function stateOf(ids: readonly string[], observed: Observed): keyof typeof SENTENCES {

@@ -226,7 +226,8 @@ export function openApps(options: AppsOptions): Apps {
     log,
   });
   cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
-  const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
+  const hasBackups = (name: string) => appVolumes.used(name).some(({ id }) => backupRecords.hasKey(id));
+  const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice, hasBackups });
   const homes = new AppHomeNodes({
     store,
     core,
@@ -309,7 +310,7 @@ export function openApps(options: AppsOptions): Apps {
   const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local, log });
   watcher.listen((application) => appStates.trackDowntimes(application));
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
-  const rollouts = { store, core, states, watcher, urls, manager, protections };
+  const rollouts = { store, core, states, watcher, urls, manager, protections, hasBackups };
   const replicaStops = new ReplicaStops({ store, core, watcher, manager, network, states });
   const sources = { nodeId, store, locks: appLocks, garbage, core, manager };
   const sourceDisks = new SourceDisks(config.dataDir);

@@ -14,7 +14,8 @@ import { inStages, withDependencies } from "./core/releases.ts";
 import { meets, observe, type Observed, problemsOf } from "./core/problems.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
-export interface ReplicaStopsOptions extends Omit<RolloutSources, "urls" | "protections" | "manager"> {
+export interface ReplicaStopsOptions
+  extends Omit<RolloutSources, "urls" | "protections" | "manager" | "hasBackups"> {
   manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;
 }

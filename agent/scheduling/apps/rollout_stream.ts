@@ -20,7 +20,7 @@ import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { observe, problemsOf } from "./core/problems.ts";
-import { keptText } from "./kept_text.ts";
+import { keptText, type KeptTextSources } from "./kept_text.ts";
 import type { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 
 /** A message in the stream that reports a rollout's progress to the client. */
@@ -42,7 +42,7 @@ const RECOVERY_MS = 5_000;
  */
 const START_MS = 60_000;
 
-export interface RolloutSources {
+export interface RolloutSources extends Pick<KeptTextSources, "hasBackups"> {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;
   states: Pick<Cluster["states"], "catchUp">;

@@ -58,8 +58,8 @@ export class DataHistory {
     });
     if (risks.length === 0 || acceptsLaterData || isDryRun) return risks;
     const message = `Cannot ${action}: ${risks.join("; ")}. ` +
-      `First restore the earlier data with "hypercore backup restore ${application} --at TIME", ` +
-      "or accept the present data with --yes (in the API, acceptsLaterData)";
+      `If you have a backup of the earlier data, restore it first with "hypercore backup restore ${application} --at TIME". ` +
+      "Otherwise, accept the present data with --yes (in the API, acceptsLaterData)";
     throw new RuntimeError("precondition", message, { tag: "later-data" });
   }
 

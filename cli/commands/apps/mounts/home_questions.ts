@@ -21,7 +21,8 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   await confirmDespiteYes(formatLines(lines), {
     ...deployment,
     reason: "the deploy would revert an image, and --yes does not confirm that",
-    advice: `write ${reverted[0].present} into the Compose file, or confirm in a terminal`,
+    advice: `write ${reverted[0].present} into the Compose file, or confirm in a terminal; ` +
+      `to undo the update, run "hypercore rollback ${application.name}"`,
   });
 }
 
