@@ -220,16 +220,3 @@ Deno.test("down succeeds while a mirror that the minimum needs is dead", async (
   await ok(holder, "down shop");
   await until("the container is gone", () => holder.running.cluster.core.list().length === 0);
 });
-
-Deno.test("a second attempt to start on a new volume waits for the spare too", async () => {
-  await using shop = new MirroredShop();
-  const { holder, voter } = await shop.start();
-  const spawn = `spawn db:1 --name notes --node ${holder.name} --volume notes:/data:copies=2`;
-  shop.blocksOf(voter).isCutOff = true;
-  for (const attempt of ["first", "second"]) {
-    assert.match(await cli(holder, spawn), /Cannot synchronize the copies of volume "notes"/, attempt);
-  }
-  shop.blocksOf(voter).isCutOff = false;
-  await ok(holder, spawn);
-  assert.equal(minCopiesOf(holder.running.volumeRecords.registers("notes").find(({ holder }) => holder)), 2);
-});

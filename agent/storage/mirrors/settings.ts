@@ -76,11 +76,6 @@ export class SettingsManager {
    * volume's copies exist.
    */
   readonly #starts = new KeyedLock();
-  /**
-   * Ids of the new volumes whose default minimum is not in force yet. If a start fails because the spare is not in
-   * sync, the next start must wait for the spare too, although the volume has its first mirror by then.
-   */
-  readonly #unprotected = new Set<string>();
 
   constructor(
     context: MirrorContext,
@@ -181,16 +176,12 @@ export class SettingsManager {
         const isChanged = changes.has(name);
         const isRecovered = recovered.includes(name);
         await this.#starts.run(name, async () => {
-          const { id = "", mirroring, restoredAtMs } = groups.own(name) ?? {};
+          const { mirroring, restoredAtMs } = groups.own(name) ?? {};
           // A default never keeps restored data from being used.
-          const isDue = awaitsDefaultMinimum(mirroring) && (isChanged || restoredAtMs === 0);
-          if (isDue && await this.#isNew(name)) this.#unprotected.add(id);
-          const awaitsDefault = isDue ||
-            (this.#unprotected.has(id) && hasDefaultMinimum(mirroring) && !mirroring!.minCopies);
+          const awaitsDefault = awaitsDefaultMinimum(mirroring) && (isChanged || restoredAtMs === 0);
           const needsMirrors = awaitsDefault || (minimums.get(name)?.minCopies ?? 0) > 1;
           await this.#prepare(name, { filling, isChanged, isRecovered, needsMirrors, signal });
           if (awaitsDefault) await this.#awaitDefaultMinimum(name, signal);
-          this.#unprotected.delete(id);
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
