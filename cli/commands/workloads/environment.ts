@@ -1,5 +1,6 @@
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { printable } from "../../output/mod.ts";
 import { parseEnvEntry } from "../../parse/values.ts";
 
 /** Flags for the environment variables of a workload or of a command in it. */
@@ -49,6 +50,10 @@ function readEnvFile(path: string, io: Pick<Io, "readTextFile">): string[] {
     const entry = line.trimStart();
     if (entry === "" || entry.startsWith("#")) return [];
     try {
+      // Docker rejects such a name in a file, where it is usually a line like "export KEY=value".
+      if (keyOf(entry).includes(" ")) {
+        throw new Error(`"${printable(keyOf(entry))}" is not the name of an environment variable`);
+      }
       return [parseEnvEntry(entry)];
     } catch (error) {
       throw new UsageError(`--env-file: ${path}:${index + 1}: ${(error as Error).message}`, { cause: error });
