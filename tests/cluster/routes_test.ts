@@ -36,7 +36,8 @@ class ProbedProxy extends FakeProxy {
 
   /** Returns the service that gets a request, or the status of the proxy's own response. */
   async ask(url: string, address: string): Promise<string | number> {
-    const { host, pathname: target } = new URL(`http://${url}`), authority = parseAuthority(host);
+    // `URL` would take a workload's id that has only digits for an IP address.
+    const [host, ...path] = url.split("/"), target = `/${path.join("/")}`, authority = parseAuthority(host);
     const request = {
       hostPort: 80,
       authority,
