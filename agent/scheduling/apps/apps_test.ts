@@ -208,19 +208,17 @@ Deno.test("a dry run counts the ports that new mirrors need", async () => {
     return fake<Register>({ name: `old${i}`, holder, copyId: holder, mirroring: { wanted: 2, copies } });
   });
   const changes = changesOf(new AppStore(await memoryStore()), nodes, registers);
-  const warnings = async (volumes: string[], volumeCopies = 0) => {
+  const warnings = async (volumes: string[], volumeCopies = 0, volumeMinCopies = 0) => {
     const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
-    const shop = application([{ name: "db", replicas: 1, template: { ...template, mounts, volumeCopies } }]);
+    const copies = { volumeCopies, volumeMinCopies };
+    const shop = application([{ name: "db", replicas: 1, template: { ...template, mounts, ...copies } }]);
     return (await changes.deploy(shop, { isDryRun: true })).plan.warnings.join();
   };
-  assert.equal(await warnings(["old0", "old1", "new1"], 2), "");
+  assert.equal(await warnings(["old0", "old1", "new1"], 2, 1), "");
+  assert.match(await warnings(["old0", "old1", "new1"], 2), /need 2 more ports/); // one is for the spare
   assert.equal(await warnings(["new1", "new2"], 1), "");
-  for (const count of [2, 0]) {
-    assert.match(
-      await warnings(["new1", "new2"], count),
-      /need 2 more ports for mirrors, but only 1 are left/,
-    );
-  }
+  assert.match(await warnings(["new1", "new2"], 2, 1), /need 2 more ports for mirrors, but only 1 are left/);
+  assert.match(await warnings(["new1", "new2"]), /need 4 more ports for mirrors, but only 1 are left/);
 });
 
 Deno.test("only an administrator takes over the version of a tag, and later revisions keep it", async () => {

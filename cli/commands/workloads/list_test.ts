@@ -90,7 +90,7 @@ Deno.test("stop takes the id as argument or by --id, and cluster stop is the sam
   assert.equal((await against({ cluster }, ["stop", "w1", "--grace", "9ms"])).out, "w1\n");
   assert.equal(
     (await against({ cluster }, ["stop", "--id", "w2", "--json"])).out,
-    '{"id":"w2","node":"n1"}\n',
+    '{"id":"w2","node":"n1","removed":true}\n',
   );
   await using api = await serveFakeApi({ cluster });
   assert.equal((await runCli(["cluster", "stop", "w3", "--grpc-bind-addr", api.address])).code, 0);
@@ -106,7 +106,10 @@ Deno.test("stop continues with the other workloads if one cannot be stopped", as
   };
   const ids = Array.from({ length: 40 }, (_, i) => `w${i + 1}`);
   const { code, out, err } = await against({ cluster }, ["stop", ...ids]);
-  assert.deepEqual([code, err], [1, 'hypercore: Cannot stop "w1": no such id\nStopped 39 workloads.\n']);
+  assert.deepEqual([code, err], [
+    1,
+    'hypercore: Cannot stop "w1": no such id\nStopped and removed 39 workloads.\n',
+  ]);
   assert.deepEqual(out.trimEnd().split("\n").sort(), ids.slice(1).sort());
 });
 
