@@ -82,7 +82,8 @@ export function installedSettings(io: Io): Record<string, string | undefined> {
 
 /**
  * Applies the address and credentials of a context. They override environment variables and the configuration file, but not
- * command-line flags.
+ * command-line flags. `HYPERCORE_TOKEN` yields only to the flag `--context`, because the variable often holds a token with fewer
+ * rights than the context's.
  *
  * - With `--context`, the given context is applied.
  * - Otherwise, the user's current context is applied, unless an address is already set.
@@ -98,7 +99,10 @@ function applyContext(command: CommandUnknownOpts, io: Io): void {
   const stored = readContexts(io);
   const name = given ?? stored.current ?? LOCAL_CONTEXT;
   if (name === LOCAL_CONTEXT) return;
+  const keepsToken = command.getOptionValueSource("token") === "env" &&
+    command.getOptionValueSource("context") !== "cli";
   for (const [key, value] of Object.entries(findContext(stored, name))) {
+    if (key === "token" && keepsToken) continue;
     if (command.getOptionValueSource(key) !== "cli") command.setOptionValueWithSource(key, value, "config");
   }
 }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { serveFakeApi } from "../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../testing/run_cli.ts";
 
 Deno.test("a context selects address and credentials, and its flags take precedence", async () => {
@@ -25,6 +26,31 @@ Deno.test("a context selects address and credentials, and its flags take precede
   assert.equal((await runCli(["context", "rm", "home"], world)).code, 0);
   assert.equal(await asked([]), "127.0.0.1:8000");
   assert.match(await asked(["--context", "home"]), /Cannot find context "home": there are work/);
+});
+
+Deno.test("HYPERCORE_TOKEN wins over the default context, but not over flags", async () => {
+  const fake = { token: "", cluster: { list: () => ({ states: [] }) } };
+  await using server = await serveFakeApi(fake);
+  const world: CliWorld = { env: { HOME: "/home/ann" } };
+  await runCli(["context", "add", "home", "--api", server.address, "--token", "saved"], world);
+  await runCli(["context", "use", "home"], world);
+  const variable = { HYPERCORE_TOKEN: "variable" };
+  const list = (args: string[], env: Record<string, string>) =>
+    runCli(["list", ...args], { ...world, env: { ...world.env, ...env } });
+  for (
+    const [args, env, sent] of [
+      [[], {}, "saved"],
+      [[], variable, "variable"],
+      [[], { ...variable, HYPERCORE_CONTEXT: "home" }, "variable"],
+      [["--context", "home"], variable, "saved"],
+      [["--token", "flag"], variable, "flag"],
+    ] as [string[], Record<string, string>, string][]
+  ) {
+    fake.token = sent;
+    assert.equal((await list(args, env)).code, 0, JSON.stringify([args, env]));
+  }
+  fake.token = "saved";
+  assert.match((await list([], { HYPERCORE_API: server.address })).err, /requires a valid token/);
 });
 
 Deno.test("invalid contexts are refused and change nothing", async () => {
