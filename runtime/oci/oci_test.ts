@@ -213,7 +213,8 @@ Deno.test("the seccomp profile denies dangerous calls, namespaces and clone3", (
     const families = profile.syscalls.filter((rule) => rule.names.includes("socket"));
     assert.deepEqual(families.map((rule) => rule.args?.[0].value), [1, 2, 10, 16]);
     const confined = defaultSeccomp({ ...options, hasAppArmor: true });
-    assert.ok(confined.syscalls.some((rule) => rule.names.includes("socketcall")));
+    assert.deepEqual(confined.syscalls[0], { names: ["socketcall"], action: "SCMP_ACT_ALLOW" });
+    assert.deepEqual(profile.syscalls[0], { names: ["socketcall"], action: "SCMP_ACT_ERRNO", errnoRet: 38 });
   }
 });
 

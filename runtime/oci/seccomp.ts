@@ -24,8 +24,8 @@ export type Architecture = "x86_64" | "aarch64";
  * - `personality` is allowed for the arguments in {@linkcode PERSONALITIES}.
  * - `clone` cannot create namespaces without CAP_SYS_ADMIN. `clone3` fails with ENOSYS, because a filter cannot check its flags. C
  *   libraries then fall back to `clone`.
- * - `socketcall` is allowed only if AppArmor checks the socket family (`hasAppArmor`). Otherwise, 32-bit programs could use it to
- *   open sockets of any family.
+ * - `socketcall` is allowed only if AppArmor checks the socket family (`hasAppArmor`). Otherwise it fails with ENOSYS,
+ *   because 32-bit programs could use it to open sockets of any family.
  */
 export function defaultSeccomp(
   options: { architecture: Architecture; capabilities: readonly string[]; hasAppArmor: boolean },
@@ -37,9 +37,11 @@ export function defaultSeccomp(
     defaultErrnoRet: EPERM,
     architectures: [...ARCHITECTURES[architecture]],
     syscalls: [
+      // This rule must precede those for socket calls. libseccomp derives rules for `socketcall` from them, which
+      // cannot check the family.
+      hasAppArmor ? allow(["socketcall"]) : notImplemented("socketcall"),
       allow(ALWAYS),
       allow(BY_ARCHITECTURE[architecture]),
-      ...hasAppArmor ? [allow(["socketcall"])] : [],
       ...[...SOCKET_FAMILIES, ...capabilities.includes("CAP_NET_RAW") ? [AF_PACKET] : []].map((value) =>
         allow(["socket"], { op: "SCMP_CMP_EQ", value })
       ),
@@ -49,7 +51,7 @@ export function defaultSeccomp(
       ),
       ...isAdmin ? [] : [
         allow(["clone"], { op: "SCMP_CMP_MASKED_EQ", value: CLONE_NAMESPACES, valueTwo: 0 }),
-        { names: ["clone3"], action: "SCMP_ACT_ERRNO", errnoRet: ENOSYS },
+        notImplemented("clone3"),
       ],
     ],
   };
@@ -62,6 +64,10 @@ function allow(
   const rule: SpecSyscall = { names: [...names], action: "SCMP_ACT_ALLOW" };
   if (argument) rule.args = [{ index: 0, ...argument }];
   return rule;
+}
+
+function notImplemented(name: string): SpecSyscall {
+  return { names: [name], action: "SCMP_ACT_ERRNO", errnoRet: ENOSYS };
 }
 
 const EPERM = 1;
