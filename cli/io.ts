@@ -3,6 +3,7 @@ import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
 import { reenterDirectory, workingDirectoryPath } from "../runtime/lib/processes.ts";
+import { portOwners, type ServerAddress } from "./client/port_owners.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
 /**
@@ -51,6 +52,8 @@ export interface Io {
   readTextFile(path: string): string;
   /** Whether a file is locked exclusively through another file descriptor; see flock(2). */
   isLocked(path: string): boolean;
+  /** Returns the ids of the users that listen on an address of this machine; undefined if the system does not tell. */
+  portOwners?(server: ServerAddress): number[] | undefined;
   /** Atomically writes a file that only this user can read. Creates the parent directory if it is missing. */
   writePrivateFile(path: string, text: string): Promise<void>;
   /**
@@ -116,6 +119,7 @@ export function denoIo(): Io {
       using file = Deno.openSync(path);
       return !file.tryLockSync(false);
     },
+    portOwners,
     async writePrivateFile(path, text) {
       await makeDirectory(dirname(path), { mode: 0o700 });
       await writeAtomically(path, text);

@@ -1,11 +1,13 @@
 import type { ClientHttp2Stream } from "node:http2";
+import type { Socket } from "node:net";
 import type { Interceptor, Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
-import { ApiSession, type ApiSessionOptions } from "../../agent/api/tls/api_session.ts";
-import { PING_INTERVAL_MS } from "./local_transport.ts";
+import { ApiSession, type ApiSessionOptions, dialApi } from "../../agent/api/tls/api_session.ts";
+import { type LocalTransportOptions, PING_INTERVAL_MS } from "./local_transport.ts";
 import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
 
-export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
+export interface Http2ApiOptions
+  extends Pick<ApiSessionOptions, "pin" | "ca">, Pick<LocalTransportOptions, "checkServer"> {
   /** The command's environment variables, which may configure an HTTP proxy. */
   env: Record<string, string>;
   interceptors: Interceptor[];
@@ -23,13 +25,26 @@ export interface Http2Api {
  * Returns a gRPC client based on `node:http2`. It supports TLS, but loading it takes a third of a short
  * command's CPU time, so import this module lazily.
  */
-export function openHttp2Api(url: URL, { env, interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
+export function openHttp2Api(url: URL, options: Http2ApiOptions): Http2Api {
+  const { env, interceptors, pin, ca, onConnect, checkServer } = options;
   const proxy = proxyFor(url, { env, ownAddresses: Deno.networkInterfaces().map(({ address }) => address) });
   const tunnel = proxy && (() => openTunnel(url, proxy));
-  const sessionManager = new ApiSession(url, { pin, ca, tunnel, pingIntervalMs: PING_INTERVAL_MS });
+  const dial = async () => checkedSocket(await dialApi(url, { pin, ca, tunnel }), checkServer);
+  const sessionManager = new ApiSession(url, { dial, pingIntervalMs: PING_INTERVAL_MS });
   onConnect?.(() => sessionManager.close());
   return {
     transport: createGrpcTransport({ baseUrl: url.origin, interceptors, sessionManager }),
     request: (path, headers) => sessionManager.request("POST", path, headers, {}),
   };
+}
+
+/** Returns a connected socket if `checkServer` accepts its server. Otherwise closes the socket, and throws. */
+export function checkedSocket(socket: Socket, checkServer: Http2ApiOptions["checkServer"]): Socket {
+  try {
+    checkServer?.({ hostname: socket.remoteAddress!, port: socket.remotePort! });
+    return socket;
+  } catch (error) {
+    socket.destroy();
+    throw error;
+  }
 }

@@ -18,6 +18,7 @@ import { concatBytes } from "../../runtime/lib/streams.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Io } from "../io.ts";
 import { Http2Exchange } from "./http2_exchange.ts";
+import type { ServerAddress } from "./port_owners.ts";
 
 /** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
 export const PING_INTERVAL_MS = 30_000;
@@ -27,6 +28,8 @@ const PREFIX_BYTES = 5;
 export interface LocalTransportOptions extends Pick<Io, "onConnect" | "startTimer"> {
   /** Returns the headers with the API token. It is called for each connection. */
   authorization(): Record<string, string>;
+  /** Throws if the server must not get the token. It is called for each connection, before anything is sent. */
+  checkServer?(server: ServerAddress): void;
   onWarning(warning: string): Promise<void>;
 }
 
@@ -89,6 +92,7 @@ async function* call<Input extends DescMessage, Output extends DescMessage>(
     ended.signal.addEventListener("abort", () => exchange.close(ended.signal.reason));
     ended.signal.throwIfAborted();
     if (method.methodKind !== "unary") undo.defer(keepPinging(exchange, options));
+    options.checkServer?.(conn.remoteAddr);
     conn.setNoDelay(true);
     exchange.start([...requestHeaders(given, url), ...Object.entries(options.authorization())]);
     sendAll(exchange, given).catch((error) => exchange.close(error));

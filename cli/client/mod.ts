@@ -22,7 +22,9 @@ import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { TlsRequiredError } from "./http2_exchange.ts";
+import { checkLocalServer } from "./local_server.ts";
 import { localTransport } from "./local_transport.ts";
+import type { ServerAddress } from "./port_owners.ts";
 import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
@@ -97,17 +99,25 @@ interface Route extends Pick<Api, "address"> {
 }
 
 function directRoute(options: ClientOptions, io: Io): Route {
-  const { url, isLocal, trust, authorization } = apiEndpoint(options, io);
+  const { url, isLocal, trust, authorization, ...endpoint } = apiEndpoint(options, io);
+  // The data directory's token is protected by the agent's lock instead.
+  const checkServer = options.token === undefined ? undefined : endpoint.checkServer;
   const onWarning = warningPrinter(io);
   const interceptors = [passWarnings(onWarning), addHeaders(authorization)];
-  const http2Options = { ...trust, interceptors, onConnect: io.onConnect };
+  const http2Options = { ...trust, interceptors, checkServer, onConnect: io.onConnect };
   let opened: Promise<Http2Api> | undefined;
   const http2 = () =>
     opened ??= import("./http2_api.ts").then(({ openHttp2Api }) =>
       openHttp2Api(url, { ...http2Options, env: isLocal ? {} : io.environment() })
     );
   const local = isLocal && url.protocol === "http:"
-    ? localTransport(url, { authorization, onWarning, onConnect: io.onConnect, startTimer: io.startTimer })
+    ? localTransport(url, {
+      authorization,
+      checkServer,
+      onWarning,
+      onConnect: io.onConnect,
+      startTimer: io.startTimer,
+    })
     : undefined;
   return { http2, local, authorization, address: url.host };
 }
@@ -121,8 +131,8 @@ function sshRoute(destination: SshDestination, { token, io }: { token?: string; 
 }
 
 /**
- * Returns the URL of an agent's API, what verifies its certificate (`trust`), and a function for the headers with the token. Throws
- * {@linkcode UsageError} for invalid options.
+ * Returns the URL of an agent's API, what verifies its certificate (`trust`) or, on loopback without TLS, the owner of its port
+ * (`checkServer`), and a function for the headers with the token. Throws {@linkcode UsageError} for invalid options.
  */
 export function apiEndpoint(options: ClientOptions, io: Io) {
   const url = apiUrl(options);
@@ -144,7 +154,10 @@ export function apiEndpoint(options: ClientOptions, io: Io) {
       ? {}
       : { authorization: `Bearer ${token}` };
   const ca = options.apiCa === undefined ? undefined : readCa(options.apiCa, io);
-  return { url, isLocal, trust: { pin: usesPin ? pin : undefined, ca }, authorization };
+  const checkServer = isLocal && url.protocol === "http:"
+    ? (server: ServerAddress) => checkLocalServer(server, io)
+    : undefined;
+  return { url, isLocal, trust: { pin: usesPin ? pin : undefined, ca }, authorization, checkServer };
 }
 
 /**

@@ -25,6 +25,7 @@ export interface CliWorld {
    * Called before each API call to a local agent, if the command reads its API token from the fake `files`.
    */
   onCall?: () => void;
+  portOwners?: Io["portOwners"];
 }
 
 /** Runs a command line in this process with a fake {@linkcode Io}, whose `sleep` does not wait. */
@@ -67,6 +68,7 @@ export async function runCli(args: readonly string[], world: CliWorld = {}): Pro
       world.onCall?.();
       return true;
     },
+    portOwners: world.portOwners,
     writePrivateFile(path, text) {
       world.files = { ...world.files, [path]: text };
       return Promise.resolve();

@@ -114,4 +114,13 @@ Deno.test("the keys and data of an agent stay with root", async (t) => {
     assert.match((await agent.cli(["list", "--token", "given"])).err, /it got Bearer given/);
     assert.match((await agent.cli(["list"])).err, /it got null/);
   });
+
+  await t.step("another user's program on loopback gets no token at all", async () => {
+    const server =
+      `process.setuid(65534); Deno.serve({ hostname: "127.0.0.1", port: 8002 }, () => new Response())`;
+    const other = agent.host.spawn(Deno.execPath(), ["eval", "--no-config", server], { stdin: "null" });
+    await until("it listens", () => isListening(other.pid, 8002));
+    const { err } = await agent.cli(["list", "--api", "localhost:8002", "--token", "given"]);
+    assert.match(err, /Cannot send a token to 127.0.0.1:8002: .* user 65534/);
+  });
 });
