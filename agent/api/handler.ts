@@ -172,7 +172,8 @@ async function answer(
   const ended = held && endWith(held, response);
   const { body, refusal: unread } = await readBody(request);
   if (unread !== undefined) return refuse(unread);
-  const client = principal && { principal, host, scope: tokenScope(principal, options.view) };
+  const scope = tokenScope(principal, options.view, options.table.get(call!));
+  const client = principal && { principal, host, scope };
   const values = createContextValues().set(CLIENT, client).set(ACCESS_ENDED, ended);
   const universal = universalRequestFromNodeRequest(request, response, body as never, values);
   // For clients on this machine, compression always takes longer than the transfer.

@@ -7,6 +7,7 @@ import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { repositoryPattern } from "../trust/policy/pattern.ts";
+import type { MethodRule } from "../rpc/access.ts";
 import type { Grants, Principal } from "../rpc/principal.ts";
 import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";
@@ -24,15 +25,20 @@ export interface ScopeView extends Pick<ClusterView, "find"> {
   apps: Pick<AppStore, "names" | "releases" | "folders" | "allDirectories">;
 }
 
-/** Returns the scope of a client's token; undefined if the client may use all workloads. */
+/**
+ * Returns the scope of a client's token; undefined if the client may use all workloads. In a call whose `rule`
+ * says that it changes or enters something, the scope rejects the applications that have Docker's socket.
+ */
 export function tokenScope(
   client: Principal | undefined,
   view: ScopeView,
+  rule: Pick<MethodRule, "recorded" | "entersWorkload"> = {},
 ): Scope | undefined {
   if (client?.scope === undefined) return undefined;
   return new TokenScope(client.scope, {
     grants: client.grants ?? { domains: [], ports: [], images: [] },
     view,
+    isReadOnly: rule.recorded === undefined && !rule.entersWorkload,
   });
 }
 
@@ -40,8 +46,13 @@ class TokenScope implements Scope {
   readonly #patterns: readonly string[];
   readonly #grants: Grants;
   readonly #view: ScopeView;
+  readonly #isReadOnly: boolean;
 
-  constructor(readonly name: string, { grants, view }: { grants: Grants; view: ScopeView }) {
+  constructor(
+    readonly name: string,
+    { grants, view, isReadOnly }: { grants: Grants; view: ScopeView; isReadOnly: boolean },
+  ) {
+    this.#isReadOnly = isReadOnly;
     this.#patterns = name.split(",");
     this.#grants = grants;
     this.#view = view;
@@ -50,7 +61,11 @@ class TokenScope implements Scope {
   workload(idOrName: string): string {
     try {
       const { workload } = this.#view.find(idOrName);
-      if (this.covers(nameOf(workload.sourceRequest))) return workload.id;
+      const owner = nameOf(workload.sourceRequest) ?? "";
+      if (this.covers(owner)) {
+        this.requireChangeable(owner, { action: "enter or change", name: idOrName });
+        return workload.id;
+      }
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
       // No such workload exists. Still accept the name if the token's scope includes it, because the log of a
@@ -76,11 +91,20 @@ class TokenScope implements Scope {
 
   requireName(action: string, name: string): void {
     if (!this.covers(name)) throw denied(action, name, `the name ${this.#rule}`);
+    this.requireChangeable(name, { action, name });
   }
 
   requireDefinable(application: string): void {
     this.requireName("use application", application);
-    this.#requireNoSocket(application, { action: "define the services of", name: application });
+  }
+
+  requireChangeable(application: string, { action, name }: { action: string; name: string }): void {
+    if (this.#isReadOnly || !this.#view.apps.folders(application).grants.includes(DOCKER_SOCKET)) return;
+    const rule =
+      `"${application}" and its networks and volumes cannot be entered or changed, because root has ` +
+      "granted it Docker's socket; use a token without a scope, or move the service with the socket to its own " +
+      `project and run "hypercore node disallow ${entryFor(application, DOCKER_SOCKET)}"`;
+    throw denied(action, name, rule);
   }
 
   owns(name: string): boolean {
@@ -90,7 +114,7 @@ class TokenScope implements Scope {
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
     if (this.owns(name)) {
       for (const application of [ownerOf(name), ...this.#namesakeUsers(name)]) {
-        this.#requireNoSocket(application, { action: RESOURCE_ACTIONS[kind], name });
+        this.requireChangeable(application, { action: RESOURCE_ACTIONS[kind], name });
       }
       return;
     }
@@ -169,19 +193,6 @@ class TokenScope implements Scope {
       apps.names.has(application) && application.startsWith(ownerOf(name)) &&
       apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
     );
-  }
-
-  /**
-   * Throws `denied` if an application has the grant of Docker's socket. A workload in that application's
-   * networks could use a socket proxy, and a workload with its volumes could reconfigure a reverse proxy.
-   */
-  #requireNoSocket(application: string, { action, name }: { action: string; name: string }): void {
-    if (!this.#view.apps.folders(application).grants.includes(DOCKER_SOCKET)) return;
-    const rule =
-      `no workload can be added to "${application}", or to its networks and volumes, because root has ` +
-      "granted it Docker's socket; use a token without a scope, or move the service with the socket to its own " +
-      `project and run "hypercore node disallow ${entryFor(application, DOCKER_SOCKET)}"`;
-    throw denied(action, name, rule);
   }
 
   get #rule(): string {

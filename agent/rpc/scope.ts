@@ -39,9 +39,12 @@ export interface Scope {
    */
   requireName(action: string, name: string): void;
   /**
-   * Throws `denied` unless the token may define the services of an application. The application must be in
-   * the scope, and must not have the grant of Docker's socket.
+   * Throws `denied` if the call enters or changes something, and the application has the grant of Docker's
+   * socket. Any of its workloads could use a socket proxy, or reconfigure a reverse proxy through a volume.
+   * `workload`, `requireName` and `requireResource` include this check. `action` and `name` are for the error.
    */
+  requireChangeable(application: string, object: { action: string; name: string }): void;
+  /** Throws `denied` unless the token may define the services of an application. */
   requireDefinable(application: string): void;
   /**
    * Returns whether a volume, network or secret is in the scope. The name of an application's resource starts

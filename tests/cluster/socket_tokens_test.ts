@@ -51,7 +51,7 @@ Deno.test("only an administrator controls a service with Docker's socket", async
       await assert.rejects(deploy(token, edge("a")), /permission_denied/);
       await assert.rejects(apps.run({ application }, as(token)), /permission_denied/);
       for (const line of ["exec edge/proxy true", "update edge/proxy --image web:2", "scale edge/proxy=2"]) {
-        assert.match((await cli(line, token)).all, /role admin/, line);
+        assert.match((await cli(line, token)).all, token === scoped ? /granted it/ : /role admin/, line);
       }
     }
   });
@@ -86,10 +86,20 @@ Deno.test("only an administrator controls a service with Docker's socket", async
     assert.match((await cli("rollback edge", scoped)).all, denied);
   });
 
-  await t.step("a scoped token can still update the application's other services", async () => {
-    const { all } = await cli("update edge/web --image web:2", scoped);
-    const [, web] = new AppStore(node.running.records).desiredReleases("edge");
-    assert.equal(web.service!.template!.imageRef, "web:2", all);
+  await t.step("a scoped token can see the other services, but not enter or change them", async () => {
+    const lines = [
+      "exec edge/web true",
+      "update edge/web --image web:2",
+      "scale edge/web=2",
+      "restart edge/web",
+      "stop edge/web",
+      "remove edge",
+    ];
+    for (const line of lines) assert.match((await cli(line, scoped)).all, /granted it Docker's socket/, line);
+    const files = `http://127.0.0.1:${node.running.httpAddress.port}/files?id=edge/web&path=/etc/hosts`;
+    assert.match(await (await fetch(files, as(scoped))).text(), /granted it Docker's socket/);
+    assert.match((await cli("inspect edge/web", scoped)).out, /web:1/);
+    assert.doesNotMatch((await cli("logs edge/web", scoped)).all, /Cannot/);
   });
 
   await t.step("lesser tokens cannot read the service's private labels", async () => {

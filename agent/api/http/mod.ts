@@ -263,7 +263,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
     if (principal !== undefined) c.env.accepted(principal.name);
     c.set("client", principal);
-    c.set("scope", tokenScope(principal, view));
+    c.set("scope", tokenScope(principal, view, rule));
     if (path === "/login") c.set("token", loginToken(auth, guard));
     const allowed = ["/login", "/logout"].includes(path) ? ["POST"] : ROUTES[path]?.methods;
     const method = c.req.method === "HEAD" ? "GET" : c.req.method;

@@ -65,4 +65,5 @@ function requireOwn(name: string, scope: Scope): void {
       `it must belong to an application in the scope, as ${exampleName(scope)}_data does`,
     );
   }
+  scope.requireResource("volume", name);
 }
