@@ -33,6 +33,7 @@ import {
   stopAtLostAccess,
   warnOfMinority,
 } from "./interceptors.ts";
+import { redactForReaders } from "./read_role.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
@@ -94,6 +95,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
       countCalls(count),
       stopAtLostAccess(),
       translateErrors(log),
+      redactForReaders(),
       limitToScopes(table),
       guardHostPrivileges(table, view),
       guardLink(table, core),

@@ -48,6 +48,11 @@ export function redactSpec(
   return { ...spec, process: { ...process, args: shown, env: env.map(redactEntry) } };
 }
 
+/** Removes the output and the query string of a failed health check from a text, because both can contain secrets. */
+export function withoutCheckOutput(text: string): string {
+  return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2");
+}
+
 function redactRouting(routing: HttpRouting): HttpRouting {
   const redact = (header: HttpHeader) => ({ ...header, value: header.value && REDACTED });
   return {

@@ -31,6 +31,7 @@ import { checkSpawn } from "../../scheduling/apps/managed_directories/token_moun
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
+import { visibleTo } from "../read_role.ts";
 import { type ScopeView, tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { download, upload, withStatus } from "./files.ts";
@@ -171,7 +172,11 @@ const ROUTES: Readonly<Record<string, Route>> = {
     methods: ["GET", "POST"],
     access: { role: "read", scope: "any" },
     response: NodesStateResponseSchema,
-    handle: (c, { api }) => answer(c, listJson(c.var.scope?.list(api.list()) ?? api.list())),
+    handle(c, { api }) {
+      const { scope, client } = c.var;
+      const listed = scope?.list(api.list()) ?? api.list();
+      return answer(c, listJson(visibleTo(listed, { schema: NodesStateResponseSchema, client })));
+    },
   },
   "/logs": {
     summary: "Read the log of a workload",

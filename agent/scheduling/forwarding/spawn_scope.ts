@@ -2,7 +2,7 @@ import * as api from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
-import type { PolicyFile } from "../../trust/policy/convert.ts";
+import { keyAboutOthers } from "../../trust/policy/revealing_keys.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
 import { hasPrivilegedGuest, isVm } from "../../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../../spec/host/weaker_containment.ts";
@@ -171,20 +171,4 @@ function requireContained(fields: Partial<Privileges>): void {
     `Cannot use ${option}: with this token workloads cannot weaken their isolation; ` +
       `use ${fields.privileged ? "a microVM (--runtime vm), or " : ""}a token without a scope`,
   );
-}
-
-/**
- * Returns the first key of a policy whose evaluation would reveal the names, images, labels or resources of
- * other workloads. Throws `invalid` if the text is not valid JSON.
- */
-function keyAboutOthers(policyJson: string): string | undefined {
-  let file: Partial<PolicyFile> | null;
-  try {
-    file = JSON.parse(policyJson);
-  } catch (cause) {
-    throw new RuntimeError("invalid", "Cannot accept policy_json: it is not valid JSON", { cause });
-  }
-  const keys = ["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"] as const;
-  return keys.find((key) => file?.rules?.[key] !== undefined) ??
-    (file?.permissions?.quotas === undefined ? undefined : "quotas");
 }

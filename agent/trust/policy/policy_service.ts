@@ -3,10 +3,12 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ExplainResponseSchema, PolicyService } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { principalOf } from "../../rpc/principal.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { evaluate, type RankedNode } from "./evaluate.ts";
 import type { PolicyGate } from "./gate.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
+import { keyAboutOthers } from "./revealing_keys.ts";
 import { networkTexts, ruleTexts } from "./rule_texts.ts";
 import type { PolicyStore } from "./store.ts";
 
@@ -49,10 +51,11 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
         policyJson: text,
       };
     },
-    async explain({ request, alone }) {
+    async explain({ request, alone }, context) {
       if (request === undefined) {
         throw new RuntimeError("invalid", "Cannot explain: the message has no request");
       }
+      if (principalOf(context)?.role === "read") refuseProbing(request);
       const { own } = await gate.choose(request);
       if (alone && own === undefined) {
         throw new RuntimeError("invalid", "Cannot explain the request's own policy: it has none");
@@ -60,6 +63,16 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
       return explanation((alone ? own : gate.effective(own)) ?? NO_POLICY, parse(request), candidates());
     },
   };
+}
+
+/** Throws `denied` if a request's own policy has selectors, whose patterns could spell out the values of labels. */
+function refuseProbing({ policyJson }: VmSpawnRequest): void {
+  const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);
+  if (key === undefined) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot explain a policy with "${key}": it could reveal the labels of workloads; use a token with the role operate`,
+  );
 }
 
 function explanation(

@@ -1,6 +1,7 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StoredIncident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import type { FailoverBlocker } from "../../../spec/failover.ts";
+import { withoutCheckOutput } from "../../../spec/redaction.ts";
 import { MAX_HISTORY_TEXT_LENGTH } from "./limits.ts";
 
 /** A snapshot of an application or a standalone workload, as one node sees it. */
@@ -183,6 +184,5 @@ export function isHarmless({ kind, service, endedAtMs, outageMs }: StoredInciden
  * which can contain secrets.
  */
 export function withoutSecrets(text: string): string {
-  return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2")
-    .slice(0, MAX_HISTORY_TEXT_LENGTH);
+  return withoutCheckOutput(text).slice(0, MAX_HISTORY_TEXT_LENGTH);
 }
