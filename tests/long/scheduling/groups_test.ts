@@ -247,7 +247,7 @@ Deno.test("services that share volumes are placed, moved and drained together", 
       }
       return container;
     };
-    const broken = { ...DB, template: { env: ["BROKEN=1"], restart: "no", health: undefined } };
+    const broken = { ...DB, template: { env: ["BROKEN=1"], restart: "no", health: { test: ["NONE"] } } };
     await assert.rejects(deploy({ db: broken, app: APP, backup: BACKUP }), /exit code 1/);
     await until(
       "the old replica runs again",
