@@ -51,7 +51,7 @@ const PROJECT = /^(?:written-)?project:(\/.*)$/;
 /**
  * The host paths, devices, ports and privileges that workloads may use on this node. The entries are the
  * lines of a file in the data directory. The file is read at each check, so a change needs no restart. The
- * API cannot change the allowlist; see docs/explanations/security.md.
+ * API cannot add entries; see docs/explanations/security.md.
  */
 export class Allowlist {
   readonly #file: string;
@@ -295,7 +295,8 @@ export function allowCommand(...entries: string[]): string {
   return `sudo hypercore node allow ${words.join(" ")}`;
 }
 
-function refusedBy(
+/** Like {@linkcode Allowlist.refused}, for a given list of entries. */
+export function refusedBy(
   entries: readonly string[],
   { wanted, application }: { wanted: readonly string[]; application: string | undefined },
 ): string[] {
@@ -308,7 +309,8 @@ function refusedBy(
   });
 }
 
-function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
+/** Like {@linkcode Allowlist.paths}, for a given list of entries. */
+export function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {
   const projects = entries.flatMap((entry) => projectOf(entry) ?? []);
   // Ignore allowlist entries that would let all workloads mount an application's project directory. The CLI
   // rejects such entries, but one can still come from an agent flag that was added later.

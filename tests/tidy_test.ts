@@ -66,6 +66,7 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
     "admin",
     "backup_files",
     "purge",
+    "grants",
     "offsite",
     "trial",
     "settings",

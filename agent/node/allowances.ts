@@ -51,10 +51,10 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
 }
 
 /**
- * Removes entries from the allowlist. A path without an application name is removed for all applications. If
- * an entry was not added by {@linkcode allow}, throws `not-found` and removes nothing.
+ * Returns the stored entries that `entries` refer to. A path without an application name stands for that path
+ * of all applications. Throws `not-found` if an entry was not added by {@linkcode allow}.
  */
-export async function disallow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
+export async function findStored(dataDir: string, entries: readonly string[]): Promise<string[]> {
   const allowlist = new Allowlist({ dataDir });
   const { stored, flags } = allowlist.list();
   const isIn = (list: string[], entry: string) => list.some((each) => withdraws(entry, each));
@@ -68,7 +68,12 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
       : 'it is not in the list that "hypercore node allow" prints';
     throw new RuntimeError("not-found", `Cannot disallow "${other}": ${reason}`);
   }
-  const gone = stored.filter((each) => removed.some((entry) => withdraws(entry, each)));
+  return stored.filter((each) => removed.some((entry) => withdraws(entry, each)));
+}
+
+/** Removes entries from the allowlist. `gone` is a result of {@linkcode findStored}. */
+export async function disallow(dataDir: string, gone: readonly string[]): Promise<Allowances> {
+  const allowlist = new Allowlist({ dataDir });
   await allowlist.remove(gone);
   const warnings = gone.map(subjectOf).map(splitEntry).flatMap(({ application, what: path }) => {
     if (!path.startsWith("/")) {
@@ -83,10 +88,7 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
       ? []
       : `warning: ${application ?? "workloads"} can still mount ${path}, because ${outer} is allowed`;
   });
-  return {
-    ...allowlist.list(),
-    notes: [...warnings, "note: existing workloads can keep what they have until they are removed"],
-  };
+  return { ...allowlist.list(), notes: warnings };
 }
 
 function withdraws(given: string, entry: string): boolean {

@@ -1,3 +1,4 @@
+import { untilAborted } from "../../runtime/lib/async.ts";
 import type { DiskLevels, Reclaim } from "../../runtime/disk_level.ts";
 import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
@@ -45,6 +46,8 @@ export class LaterSubsystems {
   isServing = false;
   /** Resolves once the node has joined the cluster and knows which subnets the other nodes have claimed. */
   readonly subnets = Promise.withResolvers<Pick<Subnets, "claimFurther">>();
+  /** Resolves once the node has joined the cluster, and so has the current records of applications. */
+  readonly joined = Promise.withResolvers<void>();
   readonly #node: NodeContext;
   readonly #start = Promise.withResolvers<void>();
   /**
@@ -88,6 +91,10 @@ export class LaterSubsystems {
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
     this.#apps?.isRollingOut(id, replica) ?? false;
+  readonly grantsOf = async (application: string, signal: AbortSignal) => {
+    await untilAborted(this.joined.promise, signal);
+    return this.#apps!.folders(application).grants;
+  };
   readonly hasRollout = () => this.#apps?.hasRollout ?? false;
   readonly isHome = () =>
     this.opened.subsystems?.storage.registers.records.homes.nodeIds().has(this.#node.nodeId) ?? false;

@@ -242,6 +242,7 @@ export async function startNode(
   const allowMounts = await storage.prepareJoin();
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.
   await cluster.joined(signal);
+  later.joined.resolve();
   await allowMounts();
 
   // Last step of the agent's startup: start the background work, and serve clients.

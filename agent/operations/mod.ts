@@ -12,8 +12,10 @@
  * - trial/ starts a test container for `install` and `check`.
  * - settings/ stores the settings that apply to all nodes.
  * - purge/ deletes an application with all its data.
+ * - grants/ withdraws the grants of applications.
  */
 
+import { Allowlist } from "../../runtime/allowlist.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
@@ -33,6 +35,7 @@ import { serveBackupFiles } from "./backup_files/mod.ts";
 import { openConnectivity } from "./connectivity/mod.ts";
 import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
 import { ContainerTrial } from "./trial/mod.ts";
+import { openGrants } from "./grants/mod.ts";
 import { openHistory } from "./history/mod.ts";
 import { DefaultMinimums } from "./loss/default_minimums.ts";
 import { openLoss } from "./loss/mod.ts";
@@ -103,20 +106,6 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     log,
   }));
   const { backupRecords, restorer } = backups;
-  stack.add(openPurge({
-    config: config.cluster,
-    nodeId,
-    core: cluster.core,
-    recordSync: cluster.recordSync,
-    apps,
-    registers,
-    backupRecords,
-    repositories: backups.repositories,
-    folders: placement.folders,
-    schedules: desired.schedules,
-    secrets: new SecretRecords(records),
-    deleteOffsite: deleteApplication,
-  }));
   stack.add(
     serveBackupFiles({
       apps: apps.store,
@@ -196,6 +185,33 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     subnets,
     tunnel,
     log,
+  }));
+  const { grants } = stack.add(openGrants({
+    nodeId,
+    nodeName: config.nodeName,
+    allowlist: new Allowlist(config),
+    manager,
+    core: cluster.core,
+    recordSync: cluster.recordSync,
+    store: apps.store,
+    locks: apps.locks,
+    network,
+    nodes: () => snapshots.take().nodes.values(),
+  }));
+  stack.add(openPurge({
+    config: config.cluster,
+    nodeId,
+    core: cluster.core,
+    recordSync: cluster.recordSync,
+    apps,
+    registers,
+    backupRecords,
+    repositories: backups.repositories,
+    folders: placement.folders,
+    schedules: desired.schedules,
+    secrets: new SecretRecords(records),
+    deleteOffsite: deleteApplication,
+    grants,
   }));
   const { storage, scheduling } = options;
   stack.add(

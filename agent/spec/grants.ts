@@ -6,10 +6,32 @@
  */
 
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { allowCommand, DOCKER_SOCKET, entryFor, shareEntry } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 
 export { DOCKER_SOCKET };
+
+/** A grant other than a host path, with the services that need it. */
+export interface Grant {
+  /** The allowlist entry without `app:NAME:`, such as `host-network` or `docker-socket`. */
+  readonly name: string;
+  readonly services: string[];
+}
+
+/** Returns each grant that `grantsOf` names for one of the services. */
+export function groupGrants(
+  services: readonly Service[],
+  grantsOf: (template: VmSpawnRequest) => string[],
+): Grant[] {
+  const needs = services.flatMap(({ name: service, template }) =>
+    grantsOf(template!).map((name) => ({ name, service }))
+  );
+  return Array.from(
+    Map.groupBy(needs, ({ name }) => name),
+    ([name, all]) => ({ name, services: [...new Set(all.map(({ service }) => service))] }),
+  );
+}
 
 /**
  * Returns the cluster-wide grants that a request needs, such as `docker-socket` or

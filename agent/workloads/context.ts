@@ -93,6 +93,8 @@ export interface WorkloadManagerOptions {
   checkPlatform?: (request: VmSpawnRequest) => Promise<void>;
   /** The host resources that workloads are allowed to use on this node. */
   allowlist: Pick<Allowlist, "refused" | "paths">;
+  /** Returns the cluster-wide grants of an application. Waits until this node has joined its cluster. */
+  grantsOf?: (application: string, signal: AbortSignal) => Promise<readonly string[]>;
   /** Devices of this node. */
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */

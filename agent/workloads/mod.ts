@@ -63,6 +63,7 @@ export interface WorkloadsOptions extends
     | "routes"
     | "onChange"
     | "checkPlatform"
+    | "grantsOf"
   >;
 }
 
@@ -113,6 +114,7 @@ export async function openWorkloads(
     onChange,
     checkPlatform: options.later.checkPlatform,
     allowlist,
+    grantsOf: options.later.grantsOf,
     devices: new NodeDevices({ allowlist, cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),

@@ -3,7 +3,10 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { entryFor, notAllowed } from "../../runtime/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { retry } from "../../runtime/lib/retry.ts";
 import { allowedDirectory, missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { clusterGrants, requireClusterGrants } from "../spec/grants.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import { hostPrivileges } from "../spec/host/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -14,6 +17,37 @@ import { containmentOf } from "../spec/mounts.ts";
 import type { Workload } from "./workload.ts";
 
 const FILTERED = { [FILTER_LABEL]: "true" };
+
+/**
+ * How long a start waits for the record of a cluster-wide grant that another node may just have stored, and
+ * how often it looks, in milliseconds.
+ */
+const [ARRIVAL_MS, POLL_MS] = [3_000, 100];
+
+/**
+ * Throws `precondition` if a workload lacks the grant of a host privilege, a device, a share or Docker's
+ * socket. Called before each start, because root can withdraw a grant at any time. Host paths are checked
+ * when they are mounted.
+ */
+export async function requireGrants(
+  context: WorkloadContext,
+  { request, spec, signal }: { request: VmSpawnRequest; spec: WorkloadSpec; signal: AbortSignal },
+): Promise<void> {
+  const { devices, grantsOf } = context.options;
+  await checkSharing(context, request, spec);
+  if (spec.devices.length > 0) await devices.check(spec);
+  if (grantsOf === undefined || clusterGrants(request).length === 0) return;
+  const application = owningApplication(spec);
+  await retry(
+    async () =>
+      requireClusterGrants(request, { application, granted: await grantsOf(application ?? "", signal) }),
+    {
+      maxAttempts: ARRIVAL_MS / POLL_MS,
+      isRetryable: () => !signal.aborted,
+      pause: () => context.pause(POLL_MS),
+    },
+  );
+}
 
 /**
  * Throws `precondition` if this node does not allow a request's host privileges, or if a policy's network

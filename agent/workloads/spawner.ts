@@ -26,7 +26,13 @@ import { useImagePort } from "./image_port.ts";
 import { ImageVolumes } from "./image_volumes.ts";
 import { encodeLabels, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
-import { checkSharing, filterLabels, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
+import {
+  checkSharing,
+  filterLabels,
+  rejoinNetworks,
+  requireGrants,
+  startJoined,
+} from "./shared_namespaces.ts";
 import { requireVolumesNotMoving, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
@@ -149,11 +155,10 @@ async function admit(
   request: VmSpawnRequest,
   options: WorkloadStart,
 ): Promise<{ workload: Workload; admission: Admission }> {
-  const { node, nowMs, policies, devices } = context.options;
+  const { node, nowMs, policies } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
-  await checkSharing(context, request, spec);
-  await devices.check(spec);
+  await requireGrants(context, { request, spec, signal: context.closing.signal });
   await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
   await context.options.volumes.readDirectories?.require(request);
   const chosen = await policies.choose(request);

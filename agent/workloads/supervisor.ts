@@ -16,7 +16,7 @@ import { joinedWorkload } from "../spec/namespaces.ts";
 import { isMovableWriter } from "../spec/shares.ts";
 import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
-import { checkSharing, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
+import { rejoinNetworks, requireGrants, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
 import { discardVm } from "./sleep/suspension.ts";
 import { stopWorkload } from "./stopper.ts";
@@ -323,7 +323,7 @@ export class Supervisor {
           needsAllReports: workload.isMoveTargetUnknown,
         });
       }
-      await checkSharing(this.#context, record.request, workload.spec);
+      await requireGrants(this.#context, { request: record.request, spec: workload.spec, signal });
       const secrets = await this.#context.openSecrets(workload, signal);
       using permit = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };

@@ -39,6 +39,13 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     return `-f ~/${name}/compose.yaml`;
   };
   const granted = async (node = n1) => (await cli("node allow", { node })).match(/^app:\S+/gm) ?? [];
+  /** Counts the running containers of an application's replicas on all nodes. */
+  const running = async (application: string) => {
+    const ids = n1.running.cluster.core.replicas(application).map(({ workload }) => workload.id);
+    const containers = await Promise.all(cluster.nodes.map(({ engine }) => engine.list()));
+    return containers.flat().filter(({ id, status }) => ids.includes(id) && status === "running").length;
+  };
+  const answering = (answer: string) => ({ terminal: true, stdin: new Blob([`${answer}\n`]).stream() });
   const services = {
     probe: { pid: "host", devices: ["/dev/full"] },
     proxy: { volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"] },
@@ -52,7 +59,7 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     assert.match(plan, /^! is granted docker-socket \(services.proxy\) on every node: .* logs/m);
     assert.match(plan, /^ +sudo hypercore node allow app:home:host-pid app:home:device:\/dev\/full$/m);
     assert.match(await cli(`up ${home}`, { code: 2 }), /needs your consent/);
-    await cli(`up ${home}`, { code: 1, world: { terminal: true, stdin: new Blob(["n\n"]).stream() } });
+    await cli(`up ${home}`, { code: 1, world: answering("n") });
     assert.deepEqual(await granted(), []);
   });
 
@@ -89,7 +96,19 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
   });
 
   await step("a withdrawn grant needs a new answer", async () => {
-    await cli("node disallow app:home:docker-socket app:home:host-pid");
+    const disallow = "node disallow app:home:docker-socket app:home:host-pid";
+    const question = await cli(disallow, { code: 2 });
+    assert.match(question, /^home\/probe\S* +n1 +host-pid$/m);
+    assert.equal(question.match(/^home\/proxy\S* +n\d +docker-socket$/gm)?.length, 2);
+    await cli(disallow, { code: 1, world: answering("n") });
+    assert.deepEqual([(await granted()).length, await running("home")], [3, 3]);
+    await cli(disallow, { world: answering("y") });
+    assert.equal(await running("home"), 0);
+    await until("the starts are rejected", async () => {
+      const listed = await cli("ps --all --json");
+      return /node allow app:home:host-pid/.test(listed) && /node allow app:home:docker-socket/.test(listed);
+    });
+    assert.equal(await running("home"), 0);
     assert.deepEqual(await granted(), ["app:home:device:/dev/full"]);
     assert.match(await cli("node disallow app:home:docker-socket", { code: 1 }), /not in the list/);
     assert.match(await cli("scale home/proxy=3", { code: 1 }), /node allow app:home:docker-socket/);
@@ -99,14 +118,38 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     );
     assert.match(await cli("node allow docker-socket", { code: 2 }), /app:NAME:docker-socket/);
     await cli("node allow app:home:docker-socket", { node: n2 });
-    await cli("scale home/proxy=3");
+    await cli(`up ${home} --yes`);
+    await until("all replicas run again", async () => await running("home") >= 2);
   });
 
-  await step("grants outlast down, and a purge withdraws those of the cluster", async () => {
+  await step("a restart does not bring back a withdrawn device", async () => {
+    await new Allowlist(n1).remove(["app:home:device:/dev/full"]);
+    assert.match(await cli("restart home/probe", { code: 1 }), /node allow app:home:device:\/dev\/full/);
+    await cli("node allow app:home:device:/dev/full");
+    await cli("restart home/probe");
+  });
+
+  await step("root's up withdraws what no service needs, and a rollback asks again", async () => {
+    await cli("node allow app:home:device:/dev/full app:other:host-pid", { node: n2 });
+    project("home", { probe: { pid: "host" }, proxy: {} });
+    assert.match(await cli(`up ${home} --yes`), /^Withdrew .*: device:\/dev\/full docker-socket$/m);
+    assert.deepEqual([await granted(), await granted(n2)], [["app:home:host-pid"], ["app:other:host-pid"]]);
+    assert.match(await cli("rollback home --yes", { code: 1, isRoot: false }), /node allow app:home:/);
+    assert.match(
+      await cli("rollback home", { code: 2 }),
+      /^! is granted device:\/dev\/full \(services.probe/m,
+    );
+    assert.deepEqual(await granted(), ["app:home:host-pid"]);
+    await cli("rollback home", { world: answering("y") });
+    assert.equal((await granted()).length, 3);
+  });
+
+  await step("grants outlast down, and a purge withdraws them on all nodes", async () => {
     await cli(`${home} down`);
-    assert.deepEqual(await granted(), ["app:home:device:/dev/full", "app:home:docker-socket"]);
-    await cli("remove --purge --yes home");
-    assert.deepEqual(await granted(), ["app:home:device:/dev/full"]);
+    assert.equal((await granted()).length, 3);
+    await cli("node allow app:home:~/home app:home:privileged", { node: n2 });
+    await cli("remove --purge --yes home", { isRoot: false });
+    assert.deepEqual([await granted(), await granted(n2)], [[], ["app:other:host-pid"]]);
   });
 
   await step("the question covers a read-only mount of /, but not a writable one", async () => {
@@ -129,6 +172,15 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     assert.match(plan, /^warning: player cannot fail over until .* app:media:device:\/dev\/full$/m);
     await new Allowlist(n2).add(["app:media:device:/dev/full"]);
     assert.doesNotMatch(await cli(`up ${media} --copies 2 --dry-run`), /cannot fail over/);
+  });
+
+  await step("a purge fails, and names a node that it cannot reach", async () => {
+    await cluster.nodes[2][Symbol.asyncDispose]();
+    await until("n3 is gone", () => n1.running.cluster.core.nodes().some(({ life }) => life !== "live"));
+    assert.match(
+      await cli("remove --purge --yes home", { code: 1 }),
+      /Node n3 may still have grants of "home"/,
+    );
   });
 });
 

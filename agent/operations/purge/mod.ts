@@ -20,15 +20,13 @@ export function openPurge(options: PurgeOptions): Feature {
           await fetchCurrentRecords(`purge "${application.slice(0, 64)}"`, { ...options, signal });
           return {};
         },
-        purge: async (request, context) => ({
-          problems: await new Purge(request, {
+        purge: (request, context) =>
+          new Purge(request, {
             ...options,
             by: clientName(context),
             client: principalOf(context),
             signal: context.signal,
-          })
-            .run(),
-        }),
+          }).run(),
       },
       access: {
         prepare: { role: "admin" },

@@ -24,6 +24,7 @@ import { isPurgeable } from "../../spec/purge.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
+import type { ApplicationGrants } from "../grants/application_grants.ts";
 import type { DeleteApplication } from "../offsite/deletion.ts";
 import { fetchCurrentRecords, type RecordSources } from "./current_records.ts";
 
@@ -47,6 +48,7 @@ export interface PurgeOptions extends RecordSources {
   schedules: Pick<ScheduleRecords, "remove">;
   secrets: Pick<SecretRecords, "remove">;
   deleteOffsite: DeleteApplication;
+  grants: Pick<ApplicationGrants, "withdrawAll">;
 }
 
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
@@ -66,10 +68,10 @@ export class Purge {
   }
 
   /**
-   * Runs the purge, and returns a message for each deletion that has failed. Throws `precondition` without
-   * deleting anything if the application is deployed.
+   * Runs the purge, and returns the fields of `PurgeResponse`. Throws `precondition` without deleting
+   * anything if the application is deployed.
    */
-  async run(): Promise<string[]> {
+  async run(): Promise<{ problems: string[]; withdrawnGrants: string[] }> {
     const { apps, nodeId, by, signal } = this.#options;
     const { application, offsite } = this.#request;
     const action = `purge "${application.slice(0, 64)}"`;
@@ -85,13 +87,14 @@ export class Purge {
           "it has been deployed again; repeat the command to delete it anyway",
         );
       }
+      const { grants, problems } = await this.#options.grants.withdrawAll(application, { by, signal });
       if (this.#request.isNodeCleared) await this.#markDockerPurged(inventory);
       await this.#deleteSchedules(inventory);
       await this.#deleteVolumes(inventory);
       await this.#deleteSecrets(inventory);
       if (offsite) await this.#attempt(() => this.#deleteOffsite());
       if (this.#problems.length === 0) await this.#forget();
-      return this.#problems;
+      return { problems: [...problems, ...this.#problems], withdrawnGrants: grants };
     } finally {
       await lock.release(nodeId);
     }
@@ -271,7 +274,7 @@ export class Purge {
  * Returns an application's record without the settings that a new deployment would inherit.
  *
  * If root has allowed host paths for the application, the result still bars clients with API tokens from
- * deploying under this name, because the nodes continue to allow those paths.
+ * mounting them under this name, in case a node allows those paths to all workloads.
  */
 function withoutDeployment(stored: AppFolders): AppFolders {
   return {
@@ -280,9 +283,6 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     wantsCopies: false,
     trustsTokens: false,
     rootMounts: [],
-    grants: [],
-    // Remember that host paths were granted, because even after the purge the nodes allow an application with
-    // this name to mount them.
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
     mounts: [],

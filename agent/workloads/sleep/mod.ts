@@ -17,7 +17,7 @@ import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
-import { checkSharing } from "../shared_namespaces.ts";
+import { requireGrants } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
 import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
@@ -398,7 +398,7 @@ export class Sleeper implements WorkloadSleeper {
     const { options: { engine, volumes, nowMs } } = this.#context;
     const startedAtMs = nowMs();
     const { id, container } = workload;
-    await checkSharing(this.#context, workload.record.request, workload.spec);
+    await requireGrants(this.#context, { request: workload.record.request, spec: workload.spec, signal });
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     if (await resumeVm(this.#context, workload, { ...secrets, signal })) return;

@@ -6,6 +6,7 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
+import { withRollbackGrants } from "./consent/withdrawal.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { withLaterDataConsent } from "./rollout/later_data.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
@@ -29,15 +30,19 @@ export async function rollback(
   const revision = isRevision ? Number(given) : number;
   const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
-  const request = { application, revision: BigInt(revision ?? 0), choices: options.mountData };
   const action = `Cannot roll back "${application}"`;
-  return await withLaterDataConsent((consent) =>
-    follow({
-      api,
-      application,
-      action,
-      call: (callOptions) => api.client(AppService).rollback({ ...request, ...consent }, callOptions),
-    }, { options, io }), { action, options, io });
+  const rollBackTo = (revision: bigint) => {
+    const request = { application, revision, choices: options.mountData };
+    return withLaterDataConsent((consent) =>
+      follow({
+        api,
+        application,
+        action,
+        call: (callOptions) => api.client(AppService).rollback({ ...request, ...consent }, callOptions),
+      }, { options, io }), { action, options, io });
+  };
+  const command = { application, revision: BigInt(revision ?? 0), api, action, options, io };
+  return await withRollbackGrants(rollBackTo, command);
 }
 
 /** Runs `hypercore scale [APP/]SERVICE=N…`. */

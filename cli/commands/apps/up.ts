@@ -5,6 +5,7 @@
 
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { withdrawUnusedGrants } from "./consent/withdrawal.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
 import { loadChecksIfDockerIsInstalled, loadMigration, loadRecovery } from "./docker.ts";
 import { CommandJournal } from "./journal/mod.ts";
@@ -48,7 +49,10 @@ export async function up(
       const rollout = deploy(attempt);
       return await follow(rollout, attempt);
     });
-    if (code === exitCode.ok) await execution.commit();
+    if (code === exitCode.ok) {
+      await execution.commit();
+      await withdrawUnusedGrants(deployment.project.application.name, deployment);
+    }
     await execution.report(code);
     return code;
   } catch (error) {

@@ -365,9 +365,10 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
       finish(await changeAllowlist(texts, { ...options, isAllowed: true }, io));
     });
   addLocalOptions(node.command("disallow")).description(
-    "withdraw a permission given with `node allow` or `deploy`",
+    "withdraw a permission given with `node allow` or `deploy`, and stop the workloads that need it",
   )
     .argument("<what...>", allowances)
+    .addOption(onlyFlag(new Option("-y, --yes", "stop the workloads without asking")))
     .action(async (texts, options) => {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));

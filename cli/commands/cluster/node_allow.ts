@@ -1,6 +1,7 @@
 import {
   allow,
   disallow,
+  findStored,
   isClusterGrant,
   parseAllowance,
   projectOf,
@@ -16,8 +17,9 @@ import { connectApi } from "../../client/mod.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { changeClusterGrants, type GrantChange } from "../apps/consent/cluster_grants.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
+import { confirmStop, stopUsers } from "./grant_users.ts";
 
-type AllowOptions = ClientOptions & { isAllowed: boolean };
+type AllowOptions = ClientOptions & { isAllowed: boolean; yes?: true };
 
 /**
  * Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`. Changes and prints this machine's allowlist and the
@@ -47,14 +49,12 @@ export async function changeAllowlist(
     grants = await changeGrants({ added }, options, io);
     undo.defer(async () => void await changeGrants({ removed: added }, options, io));
   }
-  const change = () => (isAllowed ? allow : disallow)(dataDir, ofNode);
-  const { stored, flags, notes } = await checkDataFormat(dataDir).then(change).catch(
-    (error) => {
-      const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
-        ? `Cannot open "${dataDir}": run the command as root on the node itself, with the --data-dir of its agent`
-        : reasonOf(error);
-      throw new CommandError(message, undefined, { cause: error });
-    },
+  const gone = isAllowed ? [] : await inDataDir(dataDir, () => findStored(dataDir, ofNode));
+  const withdrawn = [...gone, ...ofCluster];
+  const stopsUsers = !isAllowed && await confirmStop(withdrawn, { options, io });
+  const { stored, flags, notes } = await inDataDir(
+    dataDir,
+    () => isAllowed ? allow(dataDir, ofNode) : disallow(dataDir, gone),
   );
   undo.move();
   if (!isAllowed && ofCluster.length > 0) {
@@ -74,10 +74,24 @@ export async function changeAllowlist(
   ];
   await io.out(formatTable(["ALLOWED", "FOR", "BY"], rows));
   await io.err(formatLines(notes));
+  if (stopsUsers) await stopUsers(withdrawn, { options, io });
   if (texts.length > 0) {
     await printDone(`Updated the allowlist of ${ofCluster.length > 0 ? "the cluster" : "this node"}.`, io);
   }
   return exitCode.ok;
+}
+
+/** Runs an operation on the allowlist in the data directory. Throws `CommandError`. */
+async function inDataDir<T>(dataDir: string, operation: () => Promise<T>): Promise<T> {
+  try {
+    await checkDataFormat(dataDir);
+    return await operation();
+  } catch (error) {
+    const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
+      ? `Cannot open "${dataDir}": run the command as root on the node itself, with the --data-dir of its agent`
+      : reasonOf(error);
+    throw new CommandError(message, undefined, { cause: error });
+  }
 }
 
 /** Calls `AppService.ChangeGrants` on this machine's agent, and returns all grants. Throws `CommandError`. */

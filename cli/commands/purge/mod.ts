@@ -47,7 +47,7 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
   }
   const hasWork = await confirm(agreed, { ...command, options });
   if (agreed.inventory.isDeployed) await removeDeployment(command, options);
-  const { problems, plan } = await deleteAgreed(agreed, { ...command, options });
+  const { problems, withdrawnGrants, plan } = await deleteAgreed(agreed, { ...command, options });
   const left = await survey(command);
   const postponed = [...new Set([...plan.postponed, ...left.plan.postponed])];
   const remaining = problems.length > 0
@@ -63,10 +63,13 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
   const unfinished = [...problems, ...remaining, ...postponed];
   const result = unfinished.length > 0
     ? `The application "${application}" is only partly deleted.`
-    : hasWork
+    : hasWork || withdrawnGrants.length > 0
     ? `The application "${application}" is deleted.`
     : describeAbsence(application, plan);
-  await io.out(formatLines([result, ...unfinished, ...new Set([...plan.kept, ...offsite])]));
+  const withdrawn = withdrawnGrants.length > 0
+    ? [`Its grants are withdrawn: ${withdrawnGrants.join(" ")}`]
+    : [];
+  await io.out(formatLines([result, ...withdrawn, ...unfinished, ...new Set([...plan.kept, ...offsite])]));
   return unfinished.length > 0 ? exitCode.failed : exitCode.ok;
 }
 
@@ -200,7 +203,7 @@ async function removeDeployment(
 async function deleteAgreed(
   agreed: Survey,
   command: PurgeCommand & { options: PurgeOptions },
-): Promise<{ problems: string[]; plan: PurgePlan }> {
+): Promise<{ problems: string[]; withdrawnGrants: string[]; plan: PurgePlan }> {
   const { application, action, api, options, io } = command;
   await fetchRecords(command);
   const { inventory, plan } = await survey(command);
@@ -222,7 +225,7 @@ async function deleteAgreed(
     offsite: options.offsite,
     isNodeCleared: plan.clearsNode && problems.length === 0,
   }, interrupt.callOptions).catch(api.failure(action, interrupt));
-  return { problems: [...problems, ...response.problems], plan };
+  return { ...response, problems: [...problems, ...response.problems], plan };
 }
 
 /** Returns a key for each piece of data that a plan deletes, so that two plans can be compared. */

@@ -166,10 +166,12 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     await shows("docker ps -f label=color -q | wc -l", /^2/);
   });
 
-  await step(test, "node disallow closes the socket, and down removes it", async () => {
-    await agent.ok("node", "disallow", "app:tools:docker-socket");
-    await shows("docker ps 2>&1", /grant was withdrawn/);
+  await step(test, "node disallow stops the client, and down removes the socket", async () => {
     const { stateDir } = await clientAgent();
+    const { code, err } = await agent.cli(["node", "disallow", "--yes", "app:tools:docker-socket"]);
+    assert.match(err, /^Stopped tools\//m);
+    // The node that was killed may still have a workload with the socket.
+    assert.deepEqual([code, /may keep their access/.test(err)], [1, true]);
     await agent.ok("remove", "tools", "--yes");
     await cluster.until(
       "the socket is gone",

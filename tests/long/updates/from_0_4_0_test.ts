@@ -129,10 +129,14 @@ async function upgradeFirstNode(story: Story): Promise<void> {
 async function goBackWhileMixed(story: Story): Promise<void> {
   const { old, n1, root } = story;
   const oldRoot: Shell = { on: n1, client: "old" };
-  await old.run(
-    `${project("gone", withData("n1"))}; hypercore up --yes; hypercore remove --purge --yes`,
-    root,
-  );
+  /** A purge deletes the data, but fails because it cannot withdraw the grants on the old nodes. */
+  const purgeWhileMixed = async (name: string) =>
+    assert.match(
+      await old.run(`! hypercore remove --purge --yes ${name}`, root),
+      /^The .* only partly deleted\.\n(Its grants .*\n)?(Node .* it runs an earlier version.*\n?){2}/,
+    );
+  await old.run(`${project("gone", withData("n1"))}; hypercore up --yes`, root);
+  await purgeWhileMixed("gone");
   await old.run(
     `${project("draft", withData("n1"))}
     hypercore up --yes; hypercore exec box sh -c 'echo saved >/data/text'; hypercore backup draft
@@ -147,7 +151,7 @@ async function goBackWhileMixed(story: Story): Promise<void> {
     assert.equal(await old.run("hypercore exec draft/box cat /data/text", oldRoot), "saved");
   } finally {
     await install(story, n1, "new");
-    await old.run("hypercore remove --purge --yes draft", root);
+    await purgeWhileMixed("draft");
   }
   await old.assertBuilds("new", "old", "old");
 }

@@ -123,9 +123,8 @@ export function nextRevision(
     if (isChanged) {
       checkExternalShares(release.service!, { store, application: name, action: next.author.action });
       checkEntry(template, { store, application: name, client });
-      // Check the application's grants (permissions given by root) only for a client's change. When the
-      // cluster replaces replicas on its own, they already had the grants, and the replacement must not fail
-      // if one has been withdrawn since.
+      // Check the application's grants (permissions given by root) only for a client's change. A repair
+      // must not fail for all services because one has lost a grant; that service's start is rejected instead.
       if (client !== undefined) {
         const pending = isDryRun ? pendingGrants : [];
         checkGrants(template, { store, core, application: name, action: next.author.action, pending });

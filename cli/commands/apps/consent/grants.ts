@@ -5,7 +5,7 @@
 
 import { allowCommand, entryFor, isClusterGrant } from "../../../../agent/node/root_access.ts";
 import { namedNode, unpinnedPaths } from "../../../../agent/spec/directories.ts";
-import { clusterGrants } from "../../../../agent/spec/grants.ts";
+import { clusterGrants, type Grant, groupGrants } from "../../../../agent/spec/grants.ts";
 import { nodeGrants } from "../../../../agent/spec/host/host_privileges.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
@@ -13,18 +13,9 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { changeClusterGrants } from "./cluster_grants.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
-import { rootAccess } from "../deployment/root.ts";
+import { rootAccess, type RootCommand } from "../deployment/root.ts";
 
-/**
- * A permission that root must give to the application before it can be deployed, such as access to the host
- * network.
- */
-export interface Grant {
-  /** The allowlist entry without `app:NAME:`, such as `host-network` or `docker-socket`. */
-  readonly name: string;
-  /** Names of the services that need this permission. */
-  readonly services: readonly string[];
-}
+export type { Grant };
 
 /**
  * Returns the permissions, such as host network access, that the services being deployed need but have not
@@ -34,17 +25,12 @@ export function planGrants(mounting: Mounting): Grant[] {
   const { node, nodeId, folders } = mounting.known;
   const root = rootAccess(mounting);
   if (root === undefined) return [];
-  const needs = deployedServices(mounting).flatMap(({ name: service, template }) => {
-    const mayRunHere = [undefined, node, nodeId].includes(namedNode(template!));
-    return [
-      ...mayRunHere ? root.missingGrants(nodeGrants(template!)) : [],
-      ...clusterGrants(template!).filter((name) => !folders?.grants.includes(name)),
-    ].map((name) => ({ name, service }));
-  });
-  return Array.from(
-    Map.groupBy(needs, ({ name }) => name),
-    ([name, all]) => ({ name, services: [...new Set(all.map(({ service }) => service))] }),
-  );
+  return groupGrants(deployedServices(mounting), (template) => [
+    ...[undefined, node, nodeId].includes(namedNode(template))
+      ? root.missingGrants(nodeGrants(template))
+      : [],
+    ...clusterGrants(template).filter((name) => !folders?.grants.includes(name)),
+  ]);
 }
 
 /** Returns a grant as an item of the consent prompt. */
@@ -92,7 +78,10 @@ export function grantsParagraph(
 }
 
 /** Stores grants for the application. Returns a function that withdraws them. Throws `CommandError`. */
-export async function giveGrants(grants: readonly Grant[], mounting: Mounting): Promise<() => Promise<void>> {
+export async function giveGrants(
+  grants: readonly Grant[],
+  mounting: RootCommand & Pick<Mounting, "api" | "action">,
+): Promise<() => Promise<void>> {
   const { project: { application }, api, action, io } = mounting;
   const names = grants.map(({ name }) => name);
   const ofNode = names.filter((name) => !isClusterGrant(name));

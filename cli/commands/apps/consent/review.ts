@@ -258,7 +258,7 @@ const GRANT_EFFECTS: Readonly<Record<string, string>> = {
 /**
  * Formats external accesses, one per line. `!` marks the ones that need consent. Names are never shortened.
  */
-function accessesText(reaches: readonly PlannedAccess[]): string {
+export function accessesText(reaches: readonly PlannedAccess[]): string {
   return reaches.map((reach) => {
     const { kind, usedBy, isNew } = reach;
     const users = usedBy.length === 0

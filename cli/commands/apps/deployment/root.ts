@@ -1,6 +1,13 @@
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { apiEndpoint, sshDestination, TOKEN_FILE } from "../../../client/mod.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
 import type { Deployment } from "./deployment.ts";
+
+/** A command that changes an application, and that root may be running on a node. */
+export interface RootCommand extends Pick<Deployment, "io"> {
+  options: ClientOptions;
+  project: { application: { name: string } };
+}
 
 /**
  * Whether the command runs as root on a node: it calls this machine's running agent, using the token from the
@@ -21,7 +28,7 @@ export function isRootOnNode({ options, io }: Pick<Deployment, "options" | "io">
  * application. Returns undefined unless the command runs as root on the node; see {@linkcode isRootOnNode}.
  */
 export function rootAccess(
-  { project, options, io }: Pick<Deployment, "project" | "options" | "io">,
+  { project, options, io }: RootCommand,
 ): RootAccess | undefined {
   return isRootOnNode({ options, io })
     ? new RootAccess(options.dataDir, project.application.name)

@@ -1,0 +1,149 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type GrantUsers,
+  GrantUsersSchema,
+  type WithdrawNodeGrantsRequest,
+} from "../../../proto/gen/hypercore/v1/grant_pb.ts";
+import {
+  allowedPath,
+  type Allowlist,
+  entryFor,
+  isClusterGrant,
+  pathsFor,
+  refusedBy,
+  splitEntry,
+} from "../../../runtime/allowlist.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { missingEntries } from "../../../runtime/volumes/node_paths.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { type AppStore, DIRECTORIES } from "../../scheduling/apps/app_store.ts";
+import { clusterGrants } from "../../spec/grants.ts";
+import { nodeGrants } from "../../spec/host/host_privileges.ts";
+import { listedName, owningApplication } from "../../spec/replica_name.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+
+export interface LocalGrantsOptions {
+  nodeName: string;
+  allowlist: Pick<Allowlist, "list" | "remove" | "refused">;
+  manager: Pick<WorkloadManager, "list" | "interrupt" | "stop">;
+  store: Pick<AppStore, "isGranted">;
+  recordSync: Pick<RecordSync, "catchUp">;
+}
+
+/** A workload, with the grants that it loses. */
+interface User {
+  workload: Workload;
+  grants: string[];
+}
+
+/** The grants in this node's allowlist, and this node's workloads that use grants. */
+export class LocalGrants {
+  readonly #options: LocalGrantsOptions;
+
+  constructor(options: LocalGrantsOptions) {
+    this.#options = options;
+  }
+
+  /** Returns those of the `wanted` devices and privileges that this node does not allow the application. */
+  missing(wanted: readonly string[], application: string): string[] {
+    return this.#options.allowlist.refused(wanted, application);
+  }
+
+  /** Implements `NodeGrantService.Withdraw`. */
+  async withdraw(
+    { application, needed, isPurge }: Omit<WithdrawNodeGrantsRequest, "$typeName">,
+  ): Promise<{ grants: string[] }> {
+    const { allowlist } = this.#options;
+    const isKept = (entry: string) =>
+      allowedPath(splitEntry(entry).what) !== undefined ||
+      refusedBy([entry], { wanted: needed, application }).length < needed.length;
+    const gone = allowlist.list().stored
+      .filter((entry) => splitEntry(entry).application === application && (isPurge || !isKept(entry)));
+    if (gone.length > 0) await allowlist.remove(gone);
+    return { grants: gone.map((entry) => splitEntry(entry).what) };
+  }
+
+  /** Lists the workloads that need these entries, whether or not the entries have been withdrawn already. */
+  async listUsers(entries: readonly string[]): Promise<GrantUsers> {
+    return this.#report(await this.#usersOf(entries), []);
+  }
+
+  /** Fetches the records of these cluster-wide grants from the node that has withdrawn them. */
+  async catchUp(entries: readonly string[], nodeId: string): Promise<void> {
+    const keys = entries.map((entry) => `${DIRECTORIES}${splitEntry(entry).application}`);
+    await this.#options.recordSync.catchUp(nodeId, [...new Set(keys)]);
+  }
+
+  /**
+   * Stops the workloads that need these withdrawn entries. They try to start again, which fails until they
+   * have their grants. Throws `unavailable` if this node still knows one of the cluster-wide grants.
+   */
+  async stopUsers(entries: readonly string[]): Promise<GrantUsers> {
+    const { store } = this.#options;
+    if (entries.map(splitEntry).some(({ application = "", what }) => store.isGranted(application, what))) {
+      throw new RuntimeError("unavailable", "it has not learned of the withdrawal");
+    }
+    const stopped: User[] = [];
+    const problems: string[] = [];
+    await Promise.all((await this.#usersOf(entries)).map(async (user) => {
+      try {
+        await this.#stop(user);
+        stopped.push(user);
+      } catch (error) {
+        problems.push(`${nameOf(user.workload)} may still have its access: ${reasonOf(error)}`);
+      }
+    }));
+    return this.#report(stopped, problems);
+  }
+
+  async #stop({ workload: { id, spec }, grants }: User): Promise<void> {
+    const { manager } = this.#options;
+    if (spec.job !== undefined) return await manager.stop(id);
+    const reason = `root has withdrawn ${grants.join(" ")}`;
+    await manager.interrupt(id, { reason, graceMs: spec.stopGraceMs, wakes: true });
+  }
+
+  async #usersOf(entries: readonly string[]): Promise<User[]> {
+    const { allowlist, manager } = this.#options;
+    const { stored, flags } = allowlist.list();
+    const after = [...flags, ...stored.filter((entry) => !entries.includes(entry))];
+    const before = [...after, ...entries.filter((entry) => !isClusterGrant(splitEntry(entry).what))];
+    const users: User[] = [];
+    for (const workload of manager.list()) {
+      if (workload.record.outcome !== undefined || ["stopped", "stopping"].includes(workload.phase)) continue;
+      const lacked = await lackedBy(workload, before);
+      const grants = [
+        ...(await lackedBy(workload, after)).filter((grant) => !lacked.includes(grant)),
+        ...clusterGrants(workload.record.request)
+          .filter((grant) => entries.includes(entryFor(owningApplication(workload.spec), grant))),
+      ];
+      if (grants.length > 0) users.push({ workload, grants });
+    }
+    return users;
+  }
+
+  #report(users: readonly User[], problems: string[]): GrantUsers {
+    const node = this.#options.nodeName;
+    return create(GrantUsersSchema, {
+      users: users.map(({ workload, grants }) => ({ workload: nameOf(workload), node, grants })),
+      problems,
+    });
+  }
+}
+
+/** Returns the devices, privileges and host paths that a workload needs, and that `entries` do not allow. */
+async function lackedBy({ spec, record }: Workload, entries: readonly string[]): Promise<string[]> {
+  const application = owningApplication(spec);
+  const lacked = refusedBy(entries, { wanted: nodeGrants(record.request), application });
+  const allowed = pathsFor(application, entries);
+  for (const mount of spec.mounts.filter((each) => each.type === "bind")) {
+    // A path that the agent cannot follow is not allowed either.
+    lacked.push(...await missingEntries([mount], allowed).catch(() => [mount.source]));
+  }
+  return [...new Set(lacked)];
+}
+
+function nameOf({ id, spec }: Workload): string {
+  return listedName(spec) ?? id;
+}

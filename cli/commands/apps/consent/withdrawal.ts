@@ -1,0 +1,75 @@
+/** Withdraws the grants that an application no longer needs, and asks for them again before a rollback. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { GrantService } from "../../../../proto/gen/hypercore/v1/grant_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import type { Api } from "../../../client/mod.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
+import { isRootOnNode } from "../deployment/root.ts";
+import { giveGrants, grantAccess } from "./grants.ts";
+import { grantConsent } from "./mod.ts";
+import { accessesText } from "./review.ts";
+
+interface Command {
+  api: Api;
+  action: string;
+  options: ClientOptions & { yes?: true };
+  io: Io;
+}
+
+/**
+ * Withdraws the grants that no deployed service of an application needs, if root runs the command on a node.
+ * Prints a warning for what may remain.
+ */
+export async function withdrawUnusedGrants(
+  application: string,
+  command: Pick<Command, "api" | "io"> & { options: ClientOptions },
+): Promise<void> {
+  const { api, io } = command;
+  if (!isRootOnNode(command)) return;
+  try {
+    const { grants, problems } = await api.client(GrantService).withdrawUnused({ application }, {
+      timeoutMs: 0,
+    });
+    await io.err(formatLines([
+      ...grants.length > 0
+        ? [`Withdrew the grants that "${application}" does not need: ${grants.join(" ")}`]
+        : [],
+      ...problems.map((problem) => `warning: ${problem}`),
+    ]));
+  } catch (error) {
+    if (isUnimplemented(error)) return;
+    await io.err(formatLines([`warning: "${application}" keeps any unused grants: ${reasonOf(error)}`]));
+  }
+}
+
+/**
+ * Runs a rollback to `revision`, and returns its exit code. If root runs it on a node, first asks for the
+ * grants that the revision lacks, and withdraws them again if the application does not get to use them.
+ */
+export async function withRollbackGrants(
+  rollBack: (revision: bigint) => Promise<number>,
+  { application, revision, ...command }: Command & { application: string; revision: bigint },
+): Promise<number> {
+  const { api, action } = command;
+  if (!isRootOnNode(command)) return await rollBack(revision);
+  const plan = await api.client(GrantService).planRollback({ application, revision })
+    .catch((error) => isUnimplemented(error) ? undefined : api.failure(action)(error));
+  if (plan === undefined || plan.missing.length === 0) return await rollBack(revision);
+  const accesses = accessesText(plan.missing.map((grant) => ({ ...grantAccess(grant), isNew: true })));
+  const text = `In revision ${plan.revision}, the application "${application}":\n${accesses}`;
+  await grantConsent([], { ...command, paragraphs: [{ text, needsConsent: true }] });
+  await giveGrants(plan.missing, { ...command, project: { application: { name: application } } });
+  try {
+    return await rollBack(plan.revision);
+  } finally {
+    await withdrawUnusedGrants(application, command);
+  }
+}
+
+/** Whether the agent has an earlier version, which lacks the call. */
+function isUnimplemented(error: unknown): boolean {
+  return ConnectError.from(error).code === Code.Unimplemented;
+}

@@ -1,0 +1,59 @@
+/** The part of `hypercore node disallow` that deals with the workloads which use the withdrawn entries. */
+
+import { GrantService, type GrantUsers } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { connectApi } from "../../client/mod.ts";
+import { CommandError, UsageError } from "../../exit.ts";
+import { isConfirmed } from "../../input.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines, formatTable } from "../../output/mod.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
+
+interface Command {
+  options: ClientOptions & { yes?: true };
+  io: Io;
+}
+
+const REMEDY =
+  'A workload loses its access when it starts again, for example after "hypercore restart NAME".';
+
+/**
+ * Lists the workloads that need these entries, and asks whether to stop them. Returns false if the agent
+ * cannot be asked. Throws {@linkcode CommandError} unless the user agrees.
+ */
+export async function confirmStop(entries: string[], { options, io }: Command): Promise<boolean> {
+  let found: GrantUsers;
+  try {
+    if (!isRootOnNode({ options, io })) {
+      throw new Error("this machine's agent is not running, or not selected");
+    }
+    found = await connectApi(options, io).client(GrantService).listUsers({ entries }, { timeoutMs: 0 });
+  } catch (error) {
+    await io.err(formatLines([`warning: no running workload is stopped: ${reasonOf(error)}. ${REMEDY}`]));
+    return false;
+  }
+  if (found.users.length === 0) return true;
+  const rows = found.users.map(({ workload, node, grants }) => [workload, node, grants.join(" ")]);
+  await io.err(
+    `These workloads are stopped until they are allowed again:\n${
+      formatTable(["WORKLOAD", "NODE", "NEEDS"], rows)
+    }`,
+  );
+  if (options.yes) return true;
+  const action = "Cannot disallow what workloads use";
+  if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes stops them`);
+  if (!await isConfirmed("Stop these workloads?", io)) {
+    throw new CommandError(`${action}: nothing was changed`);
+  }
+  return true;
+}
+
+/** Stops the workloads that need these withdrawn entries. Throws {@linkcode CommandError} if one may still run. */
+export async function stopUsers(entries: string[], { options, io }: Command): Promise<void> {
+  const { users, problems } = await connectApi(options, io).client(GrantService)
+    .stopUsers({ entries }, { timeoutMs: 0 }).catch((error) => ({ users: [], problems: [reasonOf(error)] }));
+  await io.err(formatLines(users.map(({ workload, node }) => `Stopped ${workload} on ${node}.`)));
+  if (problems.length === 0) return;
+  throw new CommandError(`Cannot stop all users of the withdrawn grants: ${problems.join("; ")}. ${REMEDY}`);
+}
