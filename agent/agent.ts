@@ -48,6 +48,7 @@ import {
 } from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 import { SECRETS_FILE } from "./cluster/members/cluster_secrets.ts";
+import { eraseIfRemoved } from "./node/erasure.ts";
 import { refuseRemoved } from "./cluster/members/removal_mark.ts";
 
 export { BUILD_CHECKS } from "./node/build_checks.ts";
@@ -154,6 +155,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
+  await eraseIfRemoved(dataDir, log); // in case the agent was killed after the removal
   refuseRemoved(dataDir);
   await checkNewIngress(config);
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.

@@ -164,7 +164,8 @@ function authenticate(
   const remedy = 'on any node, root can run "hypercore node review" and confirm it';
   return {
     kind: "suspended",
-    reason: `Cannot accept the API token: it is quarantined, because a revoked node created it; ${remedy}`,
+    reason:
+      `Cannot accept the API token: it is quarantined, because a revoked node created it or it was recovered from a backup; ${remedy}`,
   };
 }
 

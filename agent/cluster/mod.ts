@@ -35,7 +35,7 @@ import { Subnets } from "./subnets/mod.ts";
 import type { OwnSubnet } from "./subnets/own_subnet.ts";
 
 /** Name of the directory with the cluster's persistent state, in the data directory. */
-const CLUSTER_DIR = "cluster";
+export const CLUSTER_DIR = "cluster";
 
 export interface MemberOptions {
   keys: NodeKeys;

@@ -41,6 +41,7 @@ import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
 import { guardAgainstDowngrade } from "./downgrade_guard.ts";
+import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
@@ -141,6 +142,8 @@ export async function startNode(
   const { identity: { nodeId }, version, proxy, networks, ballast, stop, log } = machine;
   refuseClone(config.dataDir);
   await using stack = new FeatureStack();
+  // Runs last, when nothing writes to the data directory any more.
+  stack.defer(() => eraseIfRemoved(config.dataDir, log));
   const metrics = stack.use(new AgentMetrics({ version, nodeName: config.nodeName, proxy }));
   const settings = new NodeSettings(config);
   const useMirrors = () => machine.images.useMirrors?.(settings.current.registryMirrors);

@@ -10,7 +10,7 @@ import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import { API_CERT_FILE, pinOf } from "./key_pin.ts";
 
-const API_KEY_FILE = "api-key.pem";
+export const API_KEY_FILE = "api-key.pem";
 const YEAR_MS = 365 * 86_400_000;
 /** Validity period of the self-signed certificate, in milliseconds. */
 const VALIDITY_MS = 10 * YEAR_MS;

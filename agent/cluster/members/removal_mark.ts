@@ -9,15 +9,20 @@ export class FormerMemberError extends Error {}
 
 /**
  * Marks a data directory as belonging to a removed node. The mark is needed because the members that could
- * report the removal may be gone when the node starts again.
+ * report the removal may be gone when the node starts again. It also makes the agent erase the cluster's
+ * secrets (agent/node/erasure.ts), so it must be written only after the membership has ended.
  */
 export async function markAsRemoved(dataDir: string): Promise<void> {
   await writeAtomically(`${dataDir}/${REMOVED_FILE}`, `${describe(dataDir)}\n`);
 }
 
+export function isMarkedAsRemoved(dataDir: string): boolean {
+  return existsSync(`${dataDir}/${REMOVED_FILE}`);
+}
+
 /** Throws a {@linkcode FormerMemberError} if the data directory belongs to a removed node. */
 export function refuseRemoved(dataDir: string): void {
-  if (existsSync(`${dataDir}/${REMOVED_FILE}`)) {
+  if (isMarkedAsRemoved(dataDir)) {
     throw new FormerMemberError(`Cannot start: ${describe(dataDir)}`);
   }
 }

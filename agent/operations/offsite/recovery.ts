@@ -15,6 +15,7 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppUrls } from "../../scheduling/apps/app_states.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
+import { RECOVERED_WRITER } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
 import { pinnedDirectories } from "../../spec/directories.ts";
@@ -27,7 +28,12 @@ import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
 import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
-import { applicationOfRoot, type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
+import {
+  applicationOfRoot,
+  type RecoveredRecordsOptions,
+  recoveredTokens,
+  recoverRecords,
+} from "./saved_records.ts";
 import { mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import { indexAsOf } from "../../storage/backups/catalog.ts";
@@ -235,6 +241,12 @@ export class Recovery {
       if (problem !== undefined) outcome.problems.push(problem);
     }
     const applications = await recoverRecords(saved.records, this.#options);
+    if (recoveredTokens(saved.records, this.#options.records).length > 0) {
+      outcome.warnings.push(
+        "the API tokens are quarantined, because you may have removed some after the backup; " +
+          `list them with "hypercore node review ${RECOVERED_WRITER}", and accept them with "hypercore node confirm ${RECOVERED_WRITER}"`,
+      );
+    }
     for (const { id, request } of saved.workloads) await this.#start(id, request!, run);
     // Enable offsite backups last, because a backup of a half-recovered cluster would become the newest
     // backup.

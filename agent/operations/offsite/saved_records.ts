@@ -11,16 +11,17 @@ import { BY_CLUSTER } from "../../scheduling/apps/home_node/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
-import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
 import { SETTING_PREFIX } from "../settings/setting_records.ts";
 import { awayFromHome } from "../../spec/home/home_paths.ts";
 
 const APP = "app/";
 const ROLLOUT = "app-rollout/";
+const TOKEN = "api-token/";
 const APP_PARTS = ["content/", "app-revision/"];
 /**
- * Key prefixes of the records that a backup includes besides applications and settings, in the order of their
+ * Key prefixes of the records that a backup includes besides applications, settings and tokens, in the order of their
  * recovery. All other records are about nodes, which no longer exist at a recovery.
  */
 const COPIED = [
@@ -31,7 +32,6 @@ const COPIED = [
   "app-home/",
   "acme-account/",
   "domain-certificate/",
-  "api-token/",
   "certificate/api-key",
   "schedule-run/",
   "schedule/",
@@ -61,9 +61,9 @@ export function savedRecords(
   const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ value }) => value !== undefined);
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),
-    ...[...COPIED, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) => records.list(prefix)).map((record) =>
-      saved(record)
-    ),
+    ...[...COPIED, TOKEN, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) => records.list(prefix)).map((
+      record,
+    ) => saved(record)),
   ];
 }
 
@@ -95,7 +95,7 @@ export function isRecordOf(application: string, { key }: SavedRecord): boolean {
 
 /**
  * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services
- * in dependency order. Existing applications and settings are left unchanged. Returns the names of all
+ * in dependency order. Existing applications, settings and tokens are left unchanged. Returns the names of all
  * applications in the backup.
  */
 export async function recoverRecords(
@@ -115,6 +115,10 @@ export async function recoverRecords(
     if (!key.startsWith(SETTING_PREFIX) || present.has(key)) continue;
     await options.records.put(key, value, { isSecret, revokedWriter });
   }
+  // A token may have been removed after the backup, so each one stays quarantined until an operator confirms it.
+  for (const { key, value, isSecret } of recoveredTokens(saved, options.records)) {
+    await options.records.put(key, value, { isSecret, revokedWriter: RECOVERED_WRITER });
+  }
   await copy(COPIED);
   const names: string[] = [];
   for (const { key, value } of saved.filter(({ key }) => key.startsWith(APP))) {
@@ -128,6 +132,15 @@ export async function recoverRecords(
     await rollOutAgain(name, { desired: revision, rollout }, options);
   }
   return names;
+}
+
+/** Returns the API tokens of a backup, except for those whose name belongs to a valid token of this cluster. */
+export function recoveredTokens(
+  saved: readonly SavedRecord[],
+  records: Pick<Records, "list">,
+): SavedRecord[] {
+  const present = new Set(records.list(TOKEN).map(({ key }) => key));
+  return saved.filter(({ key }) => key.startsWith(TOKEN) && !present.has(key));
 }
 
 async function rollOutAgain(

@@ -8,7 +8,10 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { applicationOfRoot, recoverRecords } from "./saved_records.ts";
+import { ApiTokens } from "../../api/tokens/mod.ts";
+import { memoryStore } from "../../cluster/records/testing.ts";
+import { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
+import { applicationOfRoot, recoverRecords, savedRecords } from "./saved_records.ts";
 
 type Options = Parameters<typeof recoverRecords>[1];
 
@@ -56,4 +59,22 @@ Deno.test("a recovery tells root's applications from those that it has copied it
   assert.equal(applicationOfRoot(apps, []), "shop");
   assert.equal(applicationOfRoot(apps, copied({ ...directories, home: undefined })), "shop");
   assert.equal(applicationOfRoot(apps, copied(directories)), undefined);
+});
+
+Deno.test("a recovered token is rejected until an operator confirms it", async () => {
+  const [lost, records] = [await memoryStore(), await memoryStore()];
+  const settings = { role: "admin", scope: "", ttlMs: 0, createdBy: "", pin: `sha256//${"A".repeat(43)}=` };
+  const ann = await new ApiTokens(lost).create({ ...settings, name: "ann" });
+  await new ApiTokens(lost).create({ ...settings, name: "bob" });
+  const tokens = new ApiTokens(records);
+  const newBob = await tokens.create({ ...settings, name: "bob" });
+  const options = fake<Options>({ records });
+  await recoverRecords(savedRecords(lost), options);
+  await recoverRecords(savedRecords(lost), options); // as after an interruption
+  assert.deepEqual([tokens.principalOf(ann), tokens.isQuarantined(ann)], [undefined, true]);
+  assert.equal(tokens.principalOf(newBob)?.name, "bob");
+
+  const enrolled = { everyone: [], revoked: [] };
+  await new UnconfirmedRecords({ records, enrolled, recordKinds: () => [] }).confirm("backup", []);
+  assert.equal(tokens.principalOf(ann)?.name, "ann");
 });

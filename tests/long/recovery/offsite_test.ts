@@ -205,6 +205,10 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.deepEqual(texts, ["row 2", "upload", "text"]);
     const listed: { id: string }[] = await lab.json(fresh, "list");
     assert.deepEqual([listed.length, listed.some((each) => each.id === id)], [4, true]);
+    assert.match(warnings.join("\n"), /^the API tokens are quarantined/m);
+    assert.doesNotMatch((await lab.cli(fresh, "token list")).out, /^ann /m);
+    assert.match((await lab.cli(fresh, "node review backup")).out, /api-token\/ann/);
+    await lab.cli(fresh, "node confirm backup api-token/ann");
     assert.match((await lab.cli(fresh, "token list")).out, /^ann /m);
     assert.equal(new CertificateRecords(records).certificates().length, 1);
     assert.equal(new TextDecoder().decode(records.open(records.get("secret/password")!)), "s3cret");

@@ -73,6 +73,11 @@ export function isMemberKey(key: string): boolean {
 
 /** Key prefix of the records with the spawn requests of workloads that can fail over. */
 export const REQUEST_PREFIX = "request/";
+/**
+ * The `revokedWriter` of the API tokens that `backup recover` has restored. It stands for all nodes of the
+ * lost cluster, and is the name that `node review` and `node confirm` take.
+ */
+export const RECOVERED_WRITER = "backup";
 
 /** Compares two revisions of a record: positive if `a` wins, negative if `b` wins, 0 if they are the same. */
 export function compareRecords(a: SignedRecord, b: SignedRecord): number {

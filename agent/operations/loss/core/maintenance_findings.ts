@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { RECOVERED_WRITER } from "../../../cluster/records/core/record.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { siblingsOf } from "../../../network/certificates/domain_routes.ts";
@@ -83,16 +84,18 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
     const kinds = [...Map.groupBy(items, ({ subject }) => subject.split("/")[0]).values()];
     const names = kinds.sort((a, b) => a.length - b.length).flat().slice(0, MAX_NAMED_ITEMS).map(itemName);
     const more = items.length > names.length ? ` and ${items.length - names.length} more` : "";
+    const [origin, condition] = node === RECOVERED_WRITER
+      ? ["were recovered from a backup", "if you have removed none of them since"]
+      : ["were last changed on this former member", "unless the node was compromised"];
     return {
       status: "warning",
       topic: "suspended",
       subject: node,
-      text:
-        `it has quarantined settings: they were last changed on this former member, and have no effect until you confirm them: ${
-          names.join(", ")
-        }${more}`,
+      text: `it has quarantined settings: they ${origin}, and have no effect until you confirm them: ${
+        names.join(", ")
+      }${more}`,
       remedy: `see "hypercore node review ${node}"; ` +
-        `unless the node was compromised, run "hypercore node confirm ${node}"`,
+        `${condition}, run "hypercore node confirm ${node}"`,
     };
   });
 }

@@ -1,0 +1,28 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import { SESSIONS_FILE } from "../api/http/logins.ts";
+import { API_KEY_FILE } from "../api/tls/own_certificate.ts";
+import { SECRETS_FILE } from "../cluster/members/cluster_secrets.ts";
+import { KEYRING_FILE } from "../cluster/members/gossip_keys.ts";
+import { isMarkedAsRemoved } from "../cluster/members/removal_mark.ts";
+import { CLUSTER_DIR } from "../cluster/mod.ts";
+
+/** What a data directory has of the cluster's secrets: first the keys, and then the records. */
+const ERASED = [SECRETS_FILE, KEYRING_FILE, API_KEY_FILE, SESSIONS_FILE, CLUSTER_DIR];
+
+/**
+ * Deletes the cluster's keys and records from the data directory of a removed node. Does nothing without the
+ * mark of `node remove`, which the node writes itself once its data has moved and another member has ended
+ * its membership. A revoked or lost node has no mark. Idempotent, and never throws.
+ */
+export async function eraseIfRemoved(dataDir: string, log: Log): Promise<void> {
+  if (!isMarkedAsRemoved(dataDir)) return;
+  try {
+    for (const name of ERASED) await removeAll(`${dataDir}/${name}`);
+    await syncDirectory(dataDir);
+    log.info("erased the cluster's secrets, because this node was removed");
+  } catch (error) {
+    log.error("cannot erase the cluster's secrets", { dataDir, reason: reasonOf(error) });
+  }
+}
