@@ -255,6 +255,8 @@ export interface ContainerSpec extends OciOptions {
   devices?: readonly DeviceRequest[];
   /** Size limits of the container's log. Defaults to the engine's limits. */
   logLimits?: LogLimits;
+  /** Whether the log stays empty. With `isPiped`, the client still receives the output. */
+  discardsOutput?: boolean;
   /**
    * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only Hypercore's
    * name server on this node. If absent or empty, the container uses that name server first, and then the
@@ -350,6 +352,8 @@ export interface ContainerInfo {
   logPath: string;
   /** Size limits of the log; absent if the engine's default limits apply. */
   logLimits?: LogLimits;
+  /** See {@linkcode ContainerSpec.discardsOutput}. */
+  discardsOutput?: boolean;
   /** Lowest TCP port in the image's `EXPOSE` declarations. Set only by `create`. */
   exposedPort?: number;
   /** Set by `restart` if the writable layer was missing and was replaced by an empty one. */

@@ -115,6 +115,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     tty: request.tty,
     stdin: request.stdin,
     logLimits: parseLogLimits(request),
+    ...request.discardsOutput && { discardsOutput: true },
 
     usesIdleCpus: request.exceedsDefaults && request.cores === 0 && request.milliCpus === 0,
     memoryReservationBytes: ifSet(request.memoryReservationBytes, {

@@ -57,6 +57,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.VmSpawnRequest.memory_reservation_bytes": "Memory that the kernel reclaims from the workload only if the node runs out of it.",
   "cluster.services.api.VmSpawnRequest.devices": "Devices of the node, \"path[:path in the container[:rw]]\" as in Docker, or CDI names such as \"nvidia.com/gpu=all\".",
   "cluster.services.api.VmSpawnRequest.log_max_bytes": "Size at which the log file is rotated. The current file and `log_max_files` older ones are kept. Zero\nmeans the node's default.",
+  "cluster.services.api.VmSpawnRequest.discards_output": "Whether the workload's output is not stored, so that its log stays empty. The client of an attached job\nstill receives the output.",
   "cluster.services.api.VmSpawnRequest.networks": "Private networks to join. Members of a network reach each other by name, on all ports and across nodes.",
   "cluster.services.api.VmSpawnRequest.internal": "Whether the workload can connect only to the members of its private networks.",
   "cluster.services.api.VmSpawnRequest.publish": "Raw TCP or UDP ports that every node opens to the outside. In contrast, `ports` go through the HTTP\nproxy.",

@@ -199,8 +199,15 @@ export class Creation {
   }
 
   #openStreams(): Promise<void> {
-    const { id, tty, stdin, isPiped, logLimits, labels } = this.#spec;
-    this.#openingStreams = this.#context.io.prepare(id, { tty, stdin, isPiped, logLimits, labels });
+    const { id, tty, stdin, isPiped, logLimits, discardsOutput, labels } = this.#spec;
+    this.#openingStreams = this.#context.io.prepare(id, {
+      tty,
+      stdin,
+      isPiped,
+      logLimits,
+      discardsOutput,
+      labels,
+    });
     this.#openingStreams.catch(() => {});
     return Promise.resolve();
   }

@@ -207,6 +207,7 @@ export function containerInfo(options: {
     tty: record.options.tty,
     logPath,
     ...(record.options.logLimits && { logLimits: record.options.logLimits }),
+    ...(record.options.discardsOutput && { discardsOutput: true }),
   };
 }
 

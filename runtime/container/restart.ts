@@ -255,8 +255,8 @@ class Restart {
   }
 
   async #openStreams(): Promise<void> {
-    const { tty, stdin } = this.#record.options;
-    this.#stdio = await this.#context.io.prepare(this.#container.id, { tty, stdin });
+    const { tty, stdin, discardsOutput } = this.#record.options;
+    this.#stdio = await this.#context.io.prepare(this.#container.id, { tty, stdin, discardsOutput });
   }
 
   async #refreshFiles(): Promise<void> {

@@ -136,3 +136,14 @@ Deno.test("a log written by the shim can be followed", async () => {
   assert.equal(seen, "1\n2\n3\n");
   await follower.return(undefined);
 });
+
+Deno.test("a container that discards its output leaves an empty log", async () => {
+  await using bench = await IoBench.start();
+  for (const streams of [{}, { tty: true }, { stdin: true }]) {
+    const args = ["sh", "-c", "seq 1 50000 && echo marker >&2"];
+    const id = await bench.run({ args, discardsOutput: true, ...streams });
+    assert.equal((await bench.client.tasks.wait({ containerId: id })).exitStatus, 0);
+    assert.equal((await Deno.stat(bench.io.logPath(id))).size, 0);
+    assert.equal(await text(bench.io.logs(id)), "");
+  }
+});

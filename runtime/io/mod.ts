@@ -72,6 +72,8 @@ export class ContainerIo implements AsyncDisposable {
   readonly #options: ContainerIoOptions;
   readonly #files = new Map<string, LogFile>();
   readonly #owners = new Map<string, LogOwner>();
+  /** Ids of the containers whose output is not stored. */
+  readonly #discarding = new Set<string>();
   readonly attached = new AttachedSessions();
   /**
    * Exit codes of containers whose task was deleted, by container id. Sessions need them if a task ends and is deleted before they have
@@ -143,16 +145,17 @@ export class ContainerIo implements AsyncDisposable {
    */
   async prepare(
     id: string,
-    options: StdioOptions & { isPiped?: boolean; labels?: Labels },
+    options: StdioOptions & { isPiped?: boolean; discardsOutput?: boolean; labels?: Labels },
   ): Promise<TaskStdio> {
     this.exitCodes.delete(id);
-    const file = await this.#file(id, options.logLimits);
+    await this.#file(id, options.logLimits);
+    if (options.discardsOutput) this.#discarding.add(id);
     if (options.labels !== undefined) await this.nameLog(id, options.labels);
     if (options.isPiped) return await this.#clients!.prepare(id, options);
     const stdinPath = this.#stdinPath(id);
     await removeIfThere(stdinPath);
     if (options.stdin) makeFifo(stdinPath);
-    return taskStdio({ log: file.path, stdin: stdinPath }, options);
+    return taskStdio({ log: this.#outputPath(id), stdin: stdinPath }, options);
   }
 
   /**
@@ -168,27 +171,32 @@ export class ContainerIo implements AsyncDisposable {
 
   /** Begins to read the output of a created task if it was prepared with `isPiped`. */
   connect(id: string, pid: number): void {
-    this.#clients?.connect(id, { pid, logPath: this.logPath(id) });
+    this.#clients?.connect(id, { pid, logPath: this.#outputPath(id) });
   }
 
   /**
    * Takes over the logs of existing containers, and starts killing the exec processes of an earlier agent.
    * Call this at startup, before any exec. Failures are logged.
    */
-  async adopt(containers: readonly { id: string; logLimits?: LogLimits; labels?: Labels }[]): Promise<void> {
+  async adopt(
+    containers: readonly { id: string; logLimits?: LogLimits; discardsOutput?: boolean; labels?: Labels }[],
+  ): Promise<void> {
     const places = new Semaphore(CONCURRENT_ADOPTIONS);
-    await Promise.all(containers.map(({ id, logLimits, labels = {} }) =>
-      places.run(async () => {
-        await this.#file(id, logLimits);
-        await this.nameLog(id, labels);
-        await this.#clients?.adopt(id, this.logPath(id));
-      }).catch((error) =>
-        this.#options.log.error("cannot reopen the log of an existing container", {
-          id,
-          error: String(error),
-        })
-      )
-    ));
+    await Promise.all(
+      containers.map(({ id, logLimits, discardsOutput, labels = {} }) =>
+        places.run(async () => {
+          if (discardsOutput) this.#discarding.add(id);
+          await this.#file(id, logLimits);
+          await this.nameLog(id, labels);
+          await this.#clients?.adopt(id, this.#outputPath(id));
+        }).catch((error) =>
+          this.#options.log.error("cannot reopen the log of an existing container", {
+            id,
+            error: String(error),
+          })
+        )
+      ),
+    );
     this.#execs!.endLeftovers();
   }
 
@@ -306,6 +314,7 @@ export class ContainerIo implements AsyncDisposable {
     // the log again.
     await file.remove().finally(() => this.#files.delete(id));
     this.#owners.delete(id);
+    this.#discarding.delete(id);
     await this.#links?.remove(id);
     await removeIfThere(this.#stdinPath(id));
     await removeIfThere(`${this.#execRoot}/${id}`);
@@ -371,6 +380,11 @@ export class ContainerIo implements AsyncDisposable {
 
   get #pipeRoot(): string {
     return `${this.#options.stateDir}/pipes`;
+  }
+
+  /** Returns the file to which a container's output is appended. */
+  #outputPath(id: string): string {
+    return this.#discarding.has(id) ? "/dev/null" : this.logPath(id);
   }
 
   #stdinPath(id: string): string {

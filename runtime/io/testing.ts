@@ -29,6 +29,7 @@ export interface TestContainerOptions {
   tty?: boolean;
   stdin?: boolean;
   plainFile?: boolean;
+  discardsOutput?: boolean;
 }
 
 /** A {@linkcode ContainerIo} with a private containerd, for the tests in this directory. */
@@ -93,8 +94,8 @@ export class IoBench implements AsyncDisposable {
 
   /** Creates and starts the container's task. */
   async startTask(id: string, options: TestContainerOptions): Promise<void> {
-    const { tty = false, stdin = false, plainFile } = options;
-    const stdio = await this.io.prepare(id, { tty, stdin, plainFile });
+    const { tty = false, stdin = false, plainFile, discardsOutput } = options;
+    const stdio = await this.io.prepare(id, { tty, stdin, plainFile, discardsOutput });
     const { mounts } = await this.client.snapshots.mounts({ snapshotter: "overlayfs", key: id });
     await this.client.tasks.create({
       containerId: id,

@@ -55,6 +55,10 @@ Deno.test("other spellings of a value are accepted", async () => {
   assert.match(await errorOf(fileOf("isolation: hyperv")), /only services for Linux/);
 });
 
+Deno.test("the logging driver none discards the output", async () => {
+  await check([["logging: {driver: none}", { discardsOutput: true }]]);
+});
+
 Deno.test("sizes of logs and times of health checks are moved into their bounds", async () => {
   const logging = (options: string) => `logging: {options: {${options}}}`;
   await check([

@@ -11,6 +11,10 @@ const LIMITS = ["max-size", "max-file"];
  */
 export function readLogging(value: Value, { project: { notes }, template }: ServiceDraft): void {
   const driver = entryOf(value, "driver");
+  if (driver !== undefined && textOf(driver) === "none") {
+    template.discardsOutput = true;
+    return;
+  }
   const options = entriesOf(entryOf(value, "options"));
   const isFile = driver === undefined || ["", "json-file", "local"].includes(textOf(driver));
   if (!isFile) {
