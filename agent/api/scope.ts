@@ -94,10 +94,6 @@ class TokenScope implements Scope {
     this.requireChangeable(name, { action, name });
   }
 
-  requireDefinable(application: string): void {
-    this.requireName("use application", application);
-  }
-
   requireChangeable(application: string, { action, name }: { action: string; name: string }): void {
     if (this.#isReadOnly || !this.#view.apps.folders(application).grants.includes(DOCKER_SOCKET)) return;
     const rule =

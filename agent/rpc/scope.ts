@@ -44,8 +44,6 @@ export interface Scope {
    * `workload`, `requireName` and `requireResource` include this check. `action` and `name` are for the error.
    */
   requireChangeable(application: string, object: { action: string; name: string }): void;
-  /** Throws `denied` unless the token may define the services of an application. */
-  requireDefinable(application: string): void;
   /**
    * Returns whether a volume, network or secret is in the scope. The name of an application's resource starts
    * with the application's name, followed by `_` or `.`.

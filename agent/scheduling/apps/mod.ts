@@ -496,7 +496,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(ApplicationSchema, {
         merge: "nested",
-        name: ({ name }, scope) => scope.requireDefinable(name),
+        name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents sources project"),
         ...all("refused", "folders home trustsTokens"),
         wantsCopies: "free",
@@ -524,7 +524,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
       rules(ConfirmRemovalRequestSchema, { application: ownApplication, services: "free" }),
       rules(RollbackRequestSchema, {
-        application: ({ application }, scope) => scope.requireDefinable(application),
+        application: ownApplication,
         ...all("free", "revision acceptsLaterData"),
         choices: "nested",
       }),
