@@ -15,7 +15,7 @@ import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { Images } from "../storage/images/images.ts";
-import { pinIfPrivileged } from "../storage/images/privileged_images.ts";
+import { pinIfPrivileged, requireTrustedImage } from "../storage/images/privileged_images.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { TrustSubsystem } from "../trust/mod.ts";
@@ -161,7 +161,10 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     cluster,
     network,
     spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
-    pinIfPrivileged: (request, signal) => pinIfPrivileged(request, { images, imageRecords, signal }),
+    async pinIfPrivileged(request, signal) {
+      await requireTrustedImage(request, { images, imageRecords });
+      return await pinIfPrivileged(request, { images, imageRecords, signal });
+    },
     stop: (id) => calls.stop(id),
     lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
     workloadSecrets,

@@ -59,7 +59,10 @@ Deno.test("OCI and Docker archives are loaded, uncompressed, gzipped and zstd-co
     }
   }
   const listed = await bench.store.list();
-  assert.deepEqual(await bench.store.names(), listed.map(({ name, digest }) => ({ name, digest })));
+  assert.deepEqual(
+    await bench.store.names(),
+    listed.map(({ name, digest }) => ({ name, digest, isPulled: false })),
+  );
   for (const { name } of listed) await bench.store.remove(name);
   await bench.assertEmpty();
 });

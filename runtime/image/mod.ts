@@ -36,6 +36,7 @@ import {
   recordsOfVersion,
   removeUnusedImages,
   type RemoveUnusedOptions,
+  storedImage,
   touchImages,
 } from "./records.ts";
 import { parseReference, type Reference, repositoryOf } from "./reference.ts";
@@ -362,9 +363,9 @@ export class ImageStore implements AsyncDisposable {
   }
 
   /** Returns the names and digests of all images with one call. {@linkcode list} also reads the manifest and config of each. */
-  async names(): Promise<Pick<Image, "name" | "digest">[]> {
+  async names(): Promise<StoredImage[]> {
     const { images } = await this.#options.client.images.list({});
-    return images.map(({ name, target }) => ({ name, digest: target!.digest }));
+    return images.map(storedImage);
   }
 
   /** Returns an image of this node. Throws `not-found`. */

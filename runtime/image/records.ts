@@ -221,7 +221,7 @@ export async function touchImages(
 ): Promise<void> {
   for (const image of (await client.images.list({}, { signal })).images) {
     const { name, target } = image;
-    if (!(isDeletable(image) || isBuilt(name)) || !isUsed(stored(image))) continue;
+    if (!(isDeletable(image) || isBuilt(name)) || !isUsed(storedImage(image))) continue;
     // Touch the image's record by writing a single label. Writing all labels could overwrite the origin
     // label, which marks the image as deletable, if the image has been replaced meanwhile. For an older build
     // of a service that has no origin label yet, write that label, so that the image can be deleted later.
@@ -254,7 +254,7 @@ export async function removeUnusedImages(
     // Find the images that have not been used recently. Take the absolute value of the age: a time of use far
     // in the future was recorded by a wrong clock, and must not protect the image.
     const unused = (await client.images.list({}, { signal })).images.filter(isDeletable).filter((image) =>
-      Math.abs(nowMs() - usedAtMs(image)) > KEPT_IMAGE_MS && isGarbage(stored(image))
+      Math.abs(nowMs() - usedAtMs(image)) > KEPT_IMAGE_MS && isGarbage(storedImage(image))
     );
     const [oldest] = unused.sort((a, b) => usedAtMs(a) - usedAtMs(b));
     if (oldest === undefined) break;
@@ -266,7 +266,7 @@ export async function removeUnusedImages(
   return removed;
 }
 
-function stored({ name, target, labels }: ImageRecord): StoredImage {
+export function storedImage({ name, target, labels }: ImageRecord): StoredImage {
   return { name, digest: target!.digest, isPulled: labels[ORIGIN_LABEL] === "pulled" };
 }
 

@@ -4,6 +4,7 @@ import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import { TAKEOVER_MS } from "../../agent/scheduling/cron/scheduler.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -29,8 +30,10 @@ Deno.test("with host privileges, only the image runs that an administrator has c
   let nowMs = Math.ceil(Date.now() / HOUR_MS) * HOUR_MS + 2 * TAKEOVER_MS;
   const { images } = fakeMachine();
   const resolve = (ref: string) => ref === "missing:1" ? images.resolve(ref) : Promise.resolve(CHOSEN);
+  const names = () =>
+    Promise.resolve([{ name: "docker.io/library/stray:1", digest: MARKER, isPulled: false }]);
   await using cluster = await startNodes(["n1", "n2"], () => ({
-    parts: { token: TOKEN, scheduleClock: () => nowMs, images: { ...images, resolve } },
+    parts: { token: TOKEN, scheduleClock: () => nowMs, images: { ...images, resolve, names } },
   }));
   const [n1, n2] = cluster.nodes, { running } = n1, { placer } = running.placement;
   const apps = clientOf(n1, AppService), schedules = new ScheduleRecords(running.records);
@@ -44,9 +47,15 @@ Deno.test("with host privileges, only the image runs that an administrator has c
   const privileged = (imageRef: string) =>
     create(VmSpawnRequestSchema, { imageRef, hostNamespaces: ["pid"], memory: 64, restart: "no" });
   /** Gives a name to another image, as `image load` does. */
-  const replace = async (name: string) => {
+  const replace = async (name: string, loader = {}) => {
     for (const { engine } of cluster.nodes) engine.digests.set(name, MARKER);
-    await new ImageRecords(running.records).put({ name, digest: MARKER, nodeId: "", nodeName: "" });
+    await new ImageRecords(running.records).put({
+      name,
+      digest: MARKER,
+      nodeId: "",
+      nodeName: "",
+      ...loader,
+    });
   };
   const digestsOf = async (name: string, { engine } = n1) =>
     (await engine.list()).filter(({ image }) => image === name).map(({ imageDigest }) => imageDigest);
@@ -100,7 +109,36 @@ Deno.test("with host privileges, only the image runs that an administrator has c
     await deploy("later", "missing:1", { isDisabled: true });
     await replace("missing:1");
     await assert.rejects(scale("later", 1), /no digest is stored/);
+    await replace("missing:1", { isFromAdmin: true });
     await deploy("later", "missing:1");
+  });
+
+  await t.step("an image that a lesser token has loaded gets privileges only with consent", async () => {
+    await deploy("asks", "asks:1");
+    await replace("asks:1", { loadedBy: "bob" });
+    const reason = /loaded by the token "bob"/;
+    await assert.rejects(deploy("asks", "asks:1"), reason);
+    await assert.rejects(placer.spawn(privileged("asks:1")), /naming it as asks:1@sha256:b{64}/);
+    const schedule = { cron: "@hourly", request: privileged("asks:1") };
+    await assert.rejects(clientOf(n1, ScheduleService).create(schedule, ADMIN), reason);
+    const job = { name: "asks", services: [{ name: "job", template: privileged("asks:1") }] };
+    await assert.rejects(apps.run({ application: job }, ADMIN), reason);
+    const env = { HYPERCORE_API: `http://127.0.0.1:${running.apiAddress.port}`, HYPERCORE_TOKEN: TOKEN };
+    const update = ["update", "asks/agent", "--image", "asks:1"];
+    assert.match((await runCli(update, { env })).err, reason);
+    assert.deepEqual(await digestsOf("asks:1"), [CHOSEN]);
+    const { code, err } = await runCli([...update, "--yes"], { env });
+    assert.equal(code, 0, err);
+    assert.ok((await digestsOf("asks:1")).includes(MARKER));
+    await deploy("asks", "asks:1");
+  });
+
+  await t.step("a loaded image without a record needs that consent too", async () => {
+    await assert.rejects(
+      deploy("stray", "stray:1", { pullPolicy: "never" }),
+      /not known that an administrator/,
+    );
+    await assert.rejects(placer.spawn(privileged("stray:1")), /not known that an administrator/);
   });
 
   const { token } = await clientOf(n1, TokenService).create({ name: "operator", role: "operate" }, ADMIN);

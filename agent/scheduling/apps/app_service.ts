@@ -134,6 +134,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         pendingPaths,
         pendingGrants,
         allowsSharedWrites,
+        trustsLoadedImages,
       },
       context,
     ) {
@@ -146,6 +147,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         ...optionsOf(context),
         isDryRun,
         only: services,
+        trustsLoadedImages,
         acceptsLaterData,
         recreated,
         takeOver,
@@ -268,7 +270,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       });
       yield* follow(application, change, context, { named: services });
     },
-    run({ application, temporary, detached, acceptsLaterData }, context) {
+    run({ application, temporary, detached, acceptsLaterData, trustsLoadedImages }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot run: the request contains no application");
       }
@@ -276,16 +278,21 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         ...optionsOf(context),
         isTemporary: temporary,
         isDetached: detached,
+        trustsLoadedImages,
         acceptsLaterData,
       });
     },
-    async *update({ id, imageRef, acceptsLaterData }, context) {
+    async *update({ id, imageRef, acceptsLaterData, trustsLoadedImages }, context) {
       if (id === "") throw missing("update", "id");
       const options = optionsOf(context);
       const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
       yield* follow(
         application,
-        await changes.setImage(application, { service, imageRef }, { ...options, acceptsLaterData }),
+        await changes.setImage(application, { service, imageRef }, {
+          ...options,
+          acceptsLaterData,
+          trustsLoadedImages,
+        }),
         context,
       );
     },

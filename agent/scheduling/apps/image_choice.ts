@@ -1,9 +1,11 @@
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isAdmin, type Principal } from "../../rpc/principal.ts";
+import { needsAdmin } from "../../spec/host/host_privileges.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { pinIfPrivileged } from "../../storage/images/privileged_images.ts";
+import { distrustOf, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
 import { refusal } from "./check_application.ts";
 import {
   isPullDue,
@@ -29,6 +31,10 @@ export interface ImageChoiceOptions {
 export interface ChoiceRequest extends LoadedRequest {
   services: readonly Service[];
   isRollback?: boolean;
+  /** The client that requests the change; absent if the cluster makes it. */
+  client?: Principal;
+  /** See `DeployRequest.trusts_loaded_images`. */
+  trustsLoadedImages?: boolean;
   isDryRun?: boolean;
   signal?: AbortSignal;
 }
@@ -91,11 +97,14 @@ export class ImageChoice {
       // Do not resolve the image to a fixed digest in a dry run, because the image may not have been built
       // yet.
       if (request.isDryRun) return { ...service, template: chosen };
-      const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch((error) => {
-        if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;
-        failures.set(imageRef, reasonOf(error));
-        return chosen;
-      });
+      await this.#requireTrusted({ ...service, template: chosen }, request);
+      const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch(
+        (error) => {
+          if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;
+          failures.set(imageRef, reasonOf(error));
+          return chosen;
+        },
+      );
       return { ...service, template: pinned };
     }));
     const pulled = Array.from(
@@ -187,6 +196,25 @@ export class ImageChoice {
     const latest = this.#options.versions.get(application, imageRef)?.latestDigest ?? imageDigest;
     const isOutdated = imageDigest !== "" && latest !== imageDigest;
     return isOutdated && pullPolicy !== "never" && this.isRegistryTag(imageRef) ? latest : "";
+  }
+
+  /**
+   * Throws `precondition` with the tag "untrusted-image" if a service would give host privileges or Docker's
+   * socket to an image that a lesser token may have loaded, and that does not have them yet.
+   */
+  async #requireTrusted({ name, template }: Service, request: ChoiceRequest): Promise<void> {
+    const { before, client, trustsLoadedImages, action } = request;
+    // Clients other than administrators are rejected for their role.
+    if (trustsLoadedImages || !isAdmin(client) || !needsAdmin(template!)) return;
+    const deployed = before.find((each) => each.name === name)?.template;
+    const isKept = deployed !== undefined && needsAdmin(deployed) && deployed.imageDigest !== "" &&
+      deployed.imageDigest === template!.imageDigest;
+    const reason = isKept ? undefined : await distrustOf(template!, this.#options);
+    if (reason === undefined) return;
+    const message =
+      `Cannot ${action}: service "${name}" has host privileges or Docker's socket, but ${reason}. ` +
+      "Build or load the image yourself, or accept it with --yes (in the API, trustsLoadedImages)";
+    throw new RuntimeError("precondition", message, { tag: "untrusted-image" });
   }
 
   async #requirePresent({ name, template }: Service, action: string): Promise<string> {

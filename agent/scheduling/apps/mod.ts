@@ -493,6 +493,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         acceptsLaterData: "free",
         allowsSharedWrites: "free",
         ...all("refused", "takeOver pendingPaths pendingGrants"),
+        trustsLoadedImages: "refused",
       }),
       rules(ApplicationSchema, {
         merge: "nested",
@@ -552,6 +553,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(RunServiceRequestSchema, {
         application: "nested",
         ...all("free", "temporary detached acceptsLaterData"),
+        trustsLoadedImages: "refused",
       }),
       rules(RemoveAppRequestSchema, {
         application: ownApplication,
@@ -561,6 +563,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         id: ownWorkload,
         acceptsLaterData: "free",
         imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
+        trustsLoadedImages: "refused",
       }),
       rules(ListAppsRequestSchema, {
         application(request, scope) {

@@ -20,7 +20,11 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isForeign } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
-import { type ImageNames, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
+import {
+  type ImageNames,
+  pinIfPrivileged,
+  requireTrustedImage,
+} from "../../storage/images/privileged_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { Records } from "../../cluster/records/records.ts";
@@ -173,6 +177,7 @@ export class Placer {
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     if (isScheduled) checkPinnedImage(given);
     else checkClientDigest(given);
+    await requireTrustedImage(given, { images, imageRecords });
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(requireNoExpiryTime(given)), this.#options.core);
     this.#options.checkMounts(request);

@@ -60,7 +60,7 @@ export interface Images {
    * Returns only the names and digests of the images. Much cheaper than {@linkcode list} on a node with many
    * images.
    */
-  names(): Promise<Pick<Image, "name" | "digest">[]>;
+  names(): Promise<(Pick<Image, "name" | "digest"> & Partial<Pick<StoredImage, "isPulled">>)[]>;
   remove(ref: string, signal?: AbortSignal): Promise<void>;
   /**
    * Records that the images matching `isNeeded` are in use now. Unused images are later deleted in order of

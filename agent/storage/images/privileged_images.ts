@@ -8,7 +8,7 @@ import type { Images } from "./images.ts";
 /** The sources from which an image's name is resolved to a digest. */
 export interface ImageNames {
   images: Pick<Images, "resolve" | "names">;
-  imageRecords: Pick<ImageRecords, "resolve">;
+  imageRecords: Pick<ImageRecords, "get" | "resolve">;
 }
 
 /**
@@ -41,4 +41,37 @@ export async function pinIfPrivileged(
       { cause },
     );
   }
+}
+
+/**
+ * Throws `precondition` if a request with host privileges names, without a digest, an image that a lesser
+ * token may have loaded.
+ */
+export async function requireTrustedImage(request: VmSpawnRequest, names: ImageNames): Promise<void> {
+  const reason = lacksPinnedImage(request) ? await distrustOf(request, names) : undefined;
+  if (reason === undefined) return;
+  const digest = names.imageRecords.resolve(request.imageRef) ?? "DIGEST";
+  throw new RuntimeError(
+    "precondition",
+    `Cannot use host privileges: ${reason}; load the image yourself, or accept it by naming it as ${request.imageRef}@${digest}`,
+  );
+}
+
+/** Returns why an image needs consent to get host privileges or Docker's socket; undefined if it needs none. */
+export async function distrustOf(
+  { imageRef, imageDigest }: Pick<VmSpawnRequest, "imageRef" | "imageDigest">,
+  { images, imageRecords }: ImageNames,
+): Promise<string | undefined> {
+  const record = imageRecords.get(imageRef);
+  if (record?.isFromAdmin) return undefined;
+  if (record?.loadedBy !== undefined) {
+    return `the image "${imageRef}" was loaded by the token "${record.loadedBy}", which lacks the role admin`;
+  }
+  if (record === undefined) {
+    // A loaded image has no record if the rest of its archive has failed, or if the record was removed.
+    const { name } = parseReference(imageRef);
+    const local = (await images.names()).find((image) => image.name === name);
+    if (local?.isPulled !== false || ![local.digest, ""].includes(imageDigest)) return undefined;
+  }
+  return `it is not known that an administrator has loaded the image "${imageRef}"`;
 }

@@ -92,6 +92,8 @@ export interface ChangeOptions extends OnBehalf, LaterDataConsent {
   pendingGrants?: readonly string[];
   /** Whether the client consents that several replicas of a service write to the same data. */
   allowsSharedWrites?: boolean;
+  /** See `DeployRequest.trusts_loaded_images`. */
+  trustsLoadedImages?: boolean;
   /**
    * If true, a change that requires converting volumes to disk images changes nothing, and only returns the
    * conversions in `Change.conversions`. They can take hours, so the caller runs them without holding the

@@ -1,28 +1,42 @@
-import { tagOf } from "../../../../runtime/lib/error_tags.ts";
+import { type ErrorTag, tagOf } from "../../../../runtime/lib/error_tags.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 
+/** The fields of a request with which a client accepts a risky image. */
+interface ImageConsent {
+  acceptsLaterData?: boolean;
+  trustsLoadedImages?: boolean;
+}
+
+const QUESTIONS: readonly { tag: ErrorTag; field: keyof ImageConsent; text: string }[] = [
+  { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
+  { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
+];
+
 /**
- * Runs a change of an application. If the agent rejects it because an earlier image would start on data that
- * a later image has run on, gets the user's consent and repeats the change with `acceptsLaterData`. Throws
- * {@linkcode UsageError} if there is neither `--yes` nor a terminal.
+ * Runs a change of an application. If the agent rejects it because an image needs the user's consent, gets
+ * that consent and repeats the change. Throws {@linkcode UsageError} if there is neither `--yes` nor a terminal.
  */
 export async function withLaterDataConsent<T>(
-  change: (consent: { acceptsLaterData: boolean }) => Promise<T>,
+  change: (consent: ImageConsent) => Promise<T>,
   { action, options, io }: { action: string; options: { yes?: boolean }; io: Io },
 ): Promise<T> {
-  try {
-    return await change({ acceptsLaterData: false });
-  } catch (cause) {
-    if (!(cause instanceof CommandError) || tagOf(cause) !== "later-data") throw cause;
-    if (!options.yes) {
-      if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
-      await io.err(`${cause.message}.\n`);
-      if (!await isConfirmed("Start the earlier image on the present data?", io)) {
-        throw new CommandError(`${action}: the services were not changed`);
+  const consent: ImageConsent = {};
+  for (;;) {
+    try {
+      return await change(consent);
+    } catch (cause) {
+      const question = QUESTIONS.find(({ tag, field }) => tag === tagOf(cause) && !consent[field]);
+      if (!(cause instanceof CommandError) || question === undefined) throw cause;
+      if (!options.yes) {
+        if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
+        await io.err(`${cause.message}.\n`);
+        if (!await isConfirmed(question.text, io)) {
+          throw new CommandError(`${action}: the services were not changed`);
+        }
       }
+      consent[question.field] = true;
     }
-    return await change({ acceptsLaterData: true });
   }
 }
