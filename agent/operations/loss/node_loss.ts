@@ -610,7 +610,7 @@ export async function restoreAbandoned(
   }
   if (planned.length === 0) return;
   await volumes.restores.replaceAbandoned(planned);
-  await volumes.copies.mirrors?.fitMinCopies(planned.map(({ register }) => register.name), {
+  await volumes.copies.mirrors?.fitMinCopies([planned.map(({ register }) => register.name)], {
     keepsExplicit: true,
   });
 }

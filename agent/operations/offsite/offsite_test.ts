@@ -1,13 +1,16 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, toBinary } from "@bufbuild/protobuf";
 import { runCli } from "../../../cli/testing/run_cli.ts";
 import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { SavedClusterSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { anonymousName, declaredName } from "../../../runtime/volumes/generated_names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
 import { countVanished, lostSnapshotsText } from "./lost_snapshots.ts";
 import { recoverableMounts } from "./recovery.ts";
+import { failoverGroups } from "./saved_mirroring.ts";
 import {
   claimTarget,
   mayWrite,
@@ -229,6 +232,24 @@ Deno.test("a workload is recovered without its anonymous volume from 0.5.0, and 
   const recovered = recoverableMounts("db", { mounts });
   assert.deepEqual(recovered.mounts, mounts.slice(0, 2));
   assert.match(recovered.warnings.join(), /^workload "db" starts with an empty \/data, because/);
+});
+
+Deno.test("a recovery knows which volumes fail over together before their workloads exist", () => {
+  const mounting = (...names: string[]) => ({ mounts: names.map((source) => ({ type: "volume", source })) });
+  const services = Object.entries({ db: mounting("a", "b"), dump: mounting("b", "c"), web: mounting() })
+    .map(([name, template]) => ({ service: { name, template }, replicaIds: [name] }));
+  const value = toBinary(AppRevisionSchema, create(AppRevisionSchema, { services }));
+  const saved = create(SavedClusterSchema, {
+    records: [{ key: "app-revision/shop/1", value }],
+    workloads: [{ request: mounting("d", "e", "not-recovered") }],
+  });
+  const groups = [
+    ["a", "b", "c", "shop.db..logs--1"],
+    ["d", "e"],
+    ["shop.web..x--1", "shop.web..y--1"],
+    ["unused"],
+  ];
+  assert.deepEqual(failoverGroups(groups.flat(), saved), groups);
 });
 
 Deno.test("after the loss of the mark, new backups still count as the newest", async () => {

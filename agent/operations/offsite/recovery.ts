@@ -34,7 +34,7 @@ import {
   recoveredTokens,
   recoverRecords,
 } from "./saved_records.ts";
-import { mirroringOf } from "./saved_mirroring.ts";
+import { failoverGroups, mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
@@ -162,7 +162,8 @@ export class Recovery {
         hasChanged = true;
       });
       const { mirrors } = this.#options.volumes.copies;
-      outcome.warnings.push(...await mirrors?.fitMinCopies(Object.keys(outcome.volumesAtMs)) ?? []);
+      const groups = failoverGroups(Object.keys(outcome.volumesAtMs), saved);
+      outcome.warnings.push(...await mirrors?.fitMinCopies(groups) ?? []);
       return { outcome, applications: await this.#complete(run) };
     } catch (cause) {
       if (!hasChanged) throw cause;

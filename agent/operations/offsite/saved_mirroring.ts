@@ -1,4 +1,11 @@
-import type { SavedVolume } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { fromBinary } from "@bufbuild/protobuf";
+import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { SavedCluster, SavedVolume } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
+import { REVISION } from "../../scheduling/apps/app_store.ts";
+import { serviceGroups } from "../../scheduling/apps/core/service_groups.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { groupsOf, isOfGroup } from "../../spec/service_groups.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 
 /** Returns the mirror settings that an offsite backup records for a volume; undefined if it has none. */
@@ -13,4 +20,27 @@ export function mirroringOf({ mirroring }: Pick<SavedVolume, "mirroring">): Reco
     sizeBytes: Number(mirroring.sizeBytes),
     limitBytes: Number(mirroring.limitBytes),
   };
+}
+
+/**
+ * Partitions the volumes `names` into the groups that fail over together, according to the workloads and
+ * applications of a backup. All revisions of an application count, because a rollback can return to any of them.
+ */
+export function failoverGroups(
+  names: readonly string[],
+  { records, workloads }: Pick<SavedCluster, "records" | "workloads">,
+): string[][] {
+  const revisions = records.filter(({ key }) => key.startsWith(REVISION));
+  const ofServices = [...Map.groupBy(revisions, ({ key }) => key.split("/")[1])]
+    .flatMap(([application, saved]) => {
+      const all = saved.map(({ value }) => fromBinary(AppRevisionSchema, value));
+      return serviceGroups(application, { current: all, all });
+    });
+  const usedTogether = [
+    ...ofServices.map((group) => names.filter((name) => isOfGroup(name, group))),
+    ...workloads.map(({ request }) => requestedVolumes(request!).filter((name) => names.includes(name))),
+    // The volumes that an image declares for one replica, and any other volume by itself.
+    ...Map.groupBy(names, (name) => slotOfVolume(name) ?? name).values(),
+  ];
+  return groupsOf(usedTogether, (volumes) => volumes).map(({ volumes }) => volumes);
 }

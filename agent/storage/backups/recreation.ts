@@ -53,7 +53,7 @@ export async function recreateVolume(
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
   const { mirrors } = volumes.copies;
-  const lowered = await mirrors?.fitMinCopies([name], { keepsExplicit: true }) ?? [];
+  const lowered = await mirrors?.fitMinCopies([[name]], { keepsExplicit: true }) ?? [];
   const problems = await volumes.restores.awaitReadable([name], signal);
   return { problems, warnings: [...lowered, ...await mirrors?.awaitCopies([name], signal) ?? []] };
 }

@@ -48,6 +48,7 @@ import {
   wholeSize,
 } from "./core/mirror_settings.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+import type { SizedVolume } from "./spares.ts";
 
 /** Key of the record with the settings for new volumes: a byte for `copies`, and one for `min_copies` if that is set. */
 export const DEFAULT_KEY = "volume-default/copies";
@@ -347,29 +348,37 @@ export class SettingsManager {
    * Lowers the `min_copies` of these volumes to what the cluster can provide, and returns warnings.
    * Implements `MirroredVolumes.fitMinCopies`.
    */
-  async fitMinCopies(names: readonly string[], { keepsExplicit = false } = {}): Promise<string[]> {
+  async fitMinCopies(
+    volumeGroups: readonly (readonly string[])[],
+    { keepsExplicit = false } = {},
+  ): Promise<string[]> {
     const { groups, files, nodes, registers, spares, nodeId } = this.#context;
     const warnings: string[] = [];
-    for (const name of names) {
-      const known = groups.own(name);
-      if (known === undefined || minCopiesOf(known) === 1) continue;
-      const isDefault = hasDefaultMinimum(known.mirroring);
-      if (keepsExplicit && !isDefault) continue;
-      const neededBytes = await this.#dataBytes(name);
-      const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
-      const fits = (count: number) =>
-        nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
-      if (!hasImage(known)) await files.reclaim(neededBytes);
-      const isPossible = hasImage(known) || await files.refusal(neededBytes) === undefined;
-      let count = isPossible ? minCopiesOf(known) : 1;
-      if (!isDefault) { while (!await fits(count - 1)) count--; }
-      else if (await spares.hasTooFewNodes([{ value: known, dataBytes: neededBytes }], { reclaims: true })) {
-        count = 1;
-      }
-      if (count === minCopiesOf(known)) continue;
+    const lower = async (known: Register, count: number) => {
       await registers.change(known, lowerMinimum(count));
       warnings.push(loweredWarning(known, count));
+    };
+    const defaults: SizedVolume[][] = [];
+    for (const names of volumeGroups) {
+      const group: SizedVolume[] = [];
+      for (const known of names.flatMap((name) => groups.own(name) ?? [])) {
+        if (minCopiesOf(known) === 1) continue;
+        const isDefault = hasDefaultMinimum(known.mirroring);
+        if (keepsExplicit && !isDefault) continue;
+        const neededBytes = await this.#dataBytes(known.name);
+        const others = nodes.candidates(known.name).filter(({ id }) => id !== nodeId);
+        const fits = (count: number) =>
+          nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
+        if (!hasImage(known)) await files.reclaim(neededBytes);
+        const isPossible = hasImage(known) || await files.refusal(neededBytes) === undefined;
+        let count = isPossible ? minCopiesOf(known) : 1;
+        while (!isDefault && !await fits(count - 1)) count--;
+        if (count < minCopiesOf(known)) await lower(known, count);
+        else if (isDefault) group.push({ value: known, dataBytes: neededBytes });
+      }
+      defaults.push(group);
     }
+    for (const { value } of await spares.withoutRoom(defaults)) await lower(value, 1);
     return warnings;
   }
 

@@ -118,6 +118,20 @@ export class Spares {
   }
 
   /**
+   * Returns the volumes of those groups for which fewer than three members have room. The groups get their
+   * copies at the same time, so each must fit beside the earlier groups that fit.
+   */
+  async withoutRoom(groups: readonly (readonly SizedVolume[])[]): Promise<SizedVolume[]> {
+    const fitting: SizedVolume[] = [];
+    const others: SizedVolume[] = [];
+    for (const group of groups.filter(({ length }) => length > 0)) {
+      if (await this.hasTooFewNodes([...fitting, ...group], { reclaims: true })) others.push(...group);
+      else fitting.push(...group);
+    }
+    return others;
+  }
+
+  /**
    * Returns whether fewer than three members can store these volumes. Members that are away or do not respond
    * count as having room. With `reclaims`, the nodes delete unused images if that is necessary.
    */

@@ -71,6 +71,19 @@ Deno.test("a lost copy lowers the minimum only if no member could replace it", a
   assert.equal(await minimumWith(0, 1), 2, "a node is away");
 });
 
+Deno.test("recovered volumes need room as whole groups, beside the groups that fit", async () => {
+  const { spares, state } = scene(DEFAULTS, { inSync: ["n1"], free: { n2: 2_500, n3: 2_500 } });
+  const withoutRoom = async (...groups: string[][]) => {
+    const sized = groups.map((names) =>
+      names.map((name) => ({ value: { ...state.value, name }, dataBytes: DATA_BYTES }))
+    );
+    return (await spares.withoutRoom(sized)).map(({ value }) => value.name);
+  };
+  assert.deepEqual(await withoutRoom(["a", "b"]), []);
+  assert.deepEqual(await withoutRoom(["a", "b", "c"], ["d"]), ["a", "b", "c"]);
+  assert.deepEqual(await withoutRoom(["a"], ["b", "c"], ["d"]), ["b", "c"]);
+});
+
 Deno.test("full disks alone never lower the minimum", async () => {
   const { spares, state } = scene(DEFAULTS, { inSync: ["n1", "n2"], free: { n2: 0, n3: 0 } });
   await spares.beforeRepair(state.value);

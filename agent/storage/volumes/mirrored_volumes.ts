@@ -145,9 +145,12 @@ export interface MirroredVolumes {
   readonly images: ImageRestores;
   /**
    * Lowers `min_copies` of recovered volumes to what this cluster can keep. Returns a warning for each change. With
-   * `keepsExplicit`, lowers only default minimums.
+   * `keepsExplicit`, lowers only default minimums. Each of the `groups` names volumes that fail over together.
    */
-  fitMinCopies(names: readonly string[], options?: { keepsExplicit: boolean }): Promise<string[]>;
+  fitMinCopies(
+    groups: readonly (readonly string[])[],
+    options?: { keepsExplicit: boolean },
+  ): Promise<string[]>;
   /**
    * Lowers the default minimum of each group of volumes for which fewer than three members have room. The groups
    * are lists of volume ids. Skips volumes of which this node has no copy in sync.
