@@ -554,6 +554,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.TakeOver.left_volumes": "The project's volumes that stay in Docker because no deployed service mounts them, in the format of\nDockerMigration.left_volumes.",
   "hypercore.v1.RollbackRequest.revision": "Number of the revision to roll back to. Zero means the revision that served before the current one.",
   "hypercore.v1.RollbackRequest.accepts_later_data": "Consent that an earlier image starts on data on which a later image has run, and which that image may have\nconverted. Without it, such a call fails with FAILED_PRECONDITION.",
+  "hypercore.v1.RollbackRequest.accepts_weaker_routes": "Consent that a route loses or weakens a protection, such as an allow list or a password. Without it, such\na call fails with FAILED_PRECONDITION.",
   "hypercore.v1.ScaleRequest.replicas": "Numbers of replicas, by the names of services.",
   "hypercore.v1.ScaleRequest.allows_shared_writes": "Consent that several replicas of a service write to the same data. A database's directory never gets a\nsecond replica.",
   "hypercore.v1.RestartAppRequest.service": "Name of the service. If empty, the request applies to all services.",

@@ -35,6 +35,8 @@ const LATER_TAGS = [
   "shared-writes",
   /** An earlier image would start on data that a later image has run on, and the client has not consented. */
   "later-data",
+  /** A rollback would weaken a protection of a route, and the client has not consented. */
+  "weaker-routes",
   /** An image that no administrator has loaded would get host privileges, and the client has not consented. */
   "untrusted-image",
   /** A spawn has failed although the workload's program had started, so the program may have written data. */

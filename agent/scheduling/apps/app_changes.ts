@@ -22,6 +22,7 @@ import {
   servicesOf,
 } from "./changes/current.ts";
 import { rollbackTarget } from "./changes/rollback_target.ts";
+import { checkRoutes } from "./changes/weaker_routes.ts";
 import { Deployer } from "./changes/deploy.ts";
 import { Remover } from "./changes/removal.ts";
 import { HostDirectories } from "./changes/host_directories.ts";
@@ -65,12 +66,12 @@ export class AppChanges {
   /**
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0,
    * rolls back to the previous revision that received requests. Throws `precondition` if that would have no
-   * effect.
+   * effect, or would weaken a route without consent.
    */
   async rollback(
     name: string,
     number: number,
-    options: ChangeOptions & Restoring & { choices?: MountChoice[] } = {},
+    options: ChangeOptions & Restoring & { choices?: MountChoice[]; acceptsWeakerRoutes?: boolean } = {},
   ): Promise<Change> {
     const action = `roll back "${name}"`;
     let before: Current | undefined;
@@ -84,6 +85,7 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(action, "invalid", problem);
       return {
         services,
+        warnings: checkRoutes(services, { ...options, current: before, action }),
         sources: create(MountSourcesSchema, { choices }),
         // A rollback also restores the earlier revision's Compose files. If the application has a project
         // directory on a node (its home node), restore the files only if the client is an admin. A less

@@ -230,7 +230,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     awaitCopies: async ({ application }, { signal }) => ({
       problems: await awaitFirstCopies(application, { ...options.copies, signal }),
     }),
-    async *rollback({ application, revision, choices, acceptsLaterData }, context) {
+    async *rollback({ application, revision, choices, acceptsLaterData, acceptsWeakerRoutes }, context) {
       if (application === "") throw missing("roll back", "application");
       const scope = scopeOf(context);
       const protectionsBefore = rollouts.protections.wanted(application);
@@ -238,6 +238,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         ...optionsOf(context),
         choices,
         acceptsLaterData,
+        acceptsWeakerRoutes,
         check: (restored, present) => scope && limitRollback(restored, { present, scope }),
       });
       yield* follow(application, { ...change, protectionsBefore }, context);

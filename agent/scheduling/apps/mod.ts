@@ -526,7 +526,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ConfirmRemovalRequestSchema, { application: ownApplication, services: "free" }),
       rules(RollbackRequestSchema, {
         application: ownApplication,
-        ...all("free", "revision acceptsLaterData"),
+        ...all("free", "revision acceptsLaterData acceptsWeakerRoutes"),
         choices: "nested",
       }),
       rules(ScaleRequestSchema, {

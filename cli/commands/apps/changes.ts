@@ -8,7 +8,7 @@ import type { MountData } from "../../parse/mounts.ts";
 import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { withRollbackGrants } from "./consent/withdrawal.ts";
 import { NotePrinter } from "./deployment/notes.ts";
-import { withLaterDataConsent } from "./rollout/later_data.ts";
+import { withChangeConsent } from "./rollout/change_consent.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
 import { askingForSharedWrites } from "./shared_writes.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
@@ -33,7 +33,7 @@ export async function rollback(
   const action = `Cannot roll back "${application}"`;
   const rollBackTo = (revision: bigint) => {
     const request = { application, revision, choices: options.mountData };
-    return withLaterDataConsent((consent) =>
+    return withChangeConsent((consent) =>
       follow({
         api,
         application,
@@ -90,7 +90,7 @@ export async function update(
   const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
   const action = `Cannot update "${id}"`;
-  return await withLaterDataConsent((consent) =>
+  return await withChangeConsent((consent) =>
     follow({
       api,
       application: parseServiceName(id)?.application ?? id,

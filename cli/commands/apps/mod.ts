@@ -127,7 +127,14 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )
-    .addOption(laterDataOption())
+    .addOption(
+      onlyFlag(
+        new Option(
+          "-y, --yes",
+          "accept an earlier image on later data, weaker routes, and the revision's grants, without asking",
+        ),
+      ),
+    )
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())

@@ -36,7 +36,7 @@ import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/bind_mounts.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { build, validate } from "./images/prepare.ts";
-import { withLaterDataConsent } from "./rollout/later_data.ts";
+import { withChangeConsent } from "./rollout/change_consent.ts";
 import { followRollout } from "./rollout/rollout.ts";
 import { withExistingBuilds } from "./project/up_flags.ts";
 import { originOf, planSeeding, seedPaths } from "./mounts/seeded.ts";
@@ -120,7 +120,7 @@ export async function startServiceJob(
     temporary: options.rm,
     detached: options.detach,
   };
-  const job = await withLaterDataConsent(
+  const job = await withChangeConsent(
     (consent) =>
       api.client(AppService).run({ ...request, ...consent }, interrupt.callOptions)
         .catch(api.failure(action, interrupt)),

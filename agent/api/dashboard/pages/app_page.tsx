@@ -169,6 +169,7 @@ function Revision(
                 application: name,
                 revision: number,
                 acceptsLaterData: form.has("later-data"),
+                acceptsWeakerRoutes: form.has("weaker-routes"),
               };
               await follow(api.apps.rollback(request, { signal }), report);
               return `${name} was rolled back to revision ${number}`;
@@ -181,6 +182,10 @@ function Revision(
                 Start an earlier image even on data that a later image may have changed
               </label>
             )}
+            <label>
+              <input type="checkbox" name="weaker-routes" />{" "}
+              Roll back even if a route loses an allow list, a password or another protection
+            </label>
           </ActionButton>
         )}
       </div>

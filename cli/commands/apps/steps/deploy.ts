@@ -7,7 +7,7 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { exitCode } from "../../../exit.ts";
 import { awaitManagedDirectories } from "../data/managed_directories.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
-import { withLaterDataConsent } from "../rollout/later_data.ts";
+import { withChangeConsent } from "../rollout/change_consent.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";
 import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
@@ -36,7 +36,7 @@ export function deploy({ project, request, json, options, isDryRun, action, note
  * exit code.
  */
 export async function follow(rollout: Rollout, attempt: Attempt): Promise<number> {
-  const code = await withLaterDataConsent((consent) => {
+  const code = await withChangeConsent((consent) => {
     Object.assign(attempt.request, consent);
     return followRollout(rollout, attempt.io);
   }, attempt);

@@ -3,26 +3,28 @@ import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 
-/** The fields of a request with which a client accepts a risky image. */
-interface ImageConsent {
+/** The fields of a request with which a client accepts a risky image or a weaker route. */
+interface ChangeConsent {
   acceptsLaterData?: boolean;
   trustsLoadedImages?: boolean;
+  acceptsWeakerRoutes?: boolean;
 }
 
-const QUESTIONS: readonly { tag: ErrorTag; field: keyof ImageConsent; text: string }[] = [
+const QUESTIONS: readonly { tag: ErrorTag; field: keyof ChangeConsent; text: string }[] = [
   { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
   { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
+  { tag: "weaker-routes", field: "acceptsWeakerRoutes", text: "Weaken these protections?" },
 ];
 
 /**
- * Runs a change of an application. If the agent rejects it because an image needs the user's consent, gets
+ * Runs a change of an application. If the agent rejects it because it needs the user's consent, gets
  * that consent and repeats the change. Throws {@linkcode UsageError} if there is neither `--yes` nor a terminal.
  */
-export async function withLaterDataConsent<T>(
-  change: (consent: ImageConsent) => Promise<T>,
+export async function withChangeConsent<T>(
+  change: (consent: ChangeConsent) => Promise<T>,
   { action, options, io }: { action: string; options: { yes?: boolean }; io: Io },
 ): Promise<T> {
-  const consent: ImageConsent = {};
+  const consent: ChangeConsent = {};
   for (;;) {
     try {
       return await change(consent);
