@@ -12,7 +12,13 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo, ContainerMount } from "../../runtime/engine.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { anonymousName, declaredName, slotVolumeName } from "../../runtime/volumes/generated_names.ts";
+import {
+  anonymousName,
+  declaredName,
+  slotOfVolume,
+  slotVolumeName,
+} from "../../runtime/volumes/generated_names.ts";
+import type { WorkloadSpec } from "../spec/mod.ts";
 import type { WorkloadContext } from "./context.ts";
 import { decodeLabels, requestLabels } from "./labels.ts";
 import type { Workload } from "./workload.ts";
@@ -73,6 +79,23 @@ export class ImageVolumes {
     const present = await this.#context.options.volumes.of({ id, mounts: [] });
     return (target) => present.find((name) => name === anonymousName(id, target)) ?? declaredName(id, target);
   }
+}
+
+/**
+ * Throws `precondition` if this node cannot give the requested copies to the volumes of a replica's image.
+ * `names` may include the volumes of other replicas. Creates nothing.
+ */
+export async function checkImageVolumes(
+  { options: { volumes } }: WorkloadContext,
+  { replica, mounts, volumeCopies, volumeMinCopies }: WorkloadSpec,
+  names: readonly string[],
+): Promise<void> {
+  const declared = names.filter((name) => replica !== undefined && slotOfVolume(name) === replica.slotId)
+    .map((name) => ({ type: "volume" as const, name, target: "/", isReadOnly: false }));
+  if (declared.length === 0) return;
+  // A new volume takes the settings of the replica's other volumes.
+  const others = mounts.filter(({ type }) => type === "volume");
+  await volumes.check([...others, ...declared], { volumeCopies, volumeMinCopies });
 }
 
 /**

@@ -9,6 +9,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { parsePorts, parsePublished } from "../spec/ports.ts";
 import type { WorkloadContext } from "./context.ts";
+import { checkImageVolumes } from "./image_volumes.ts";
 import { findDatabases, servicesOnSameData } from "./shared_data.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
 
@@ -18,9 +19,10 @@ import { checkAdmission, reservePorts } from "./spawner.ts";
  */
 export async function preview(
   context: WorkloadContext,
-  { requests, replacedIds, endingIds, skipsPorts, comparesMounts, findsDatabases }: PreviewRequest,
+  question: PreviewRequest,
   pendingGrants?: readonly string[],
 ): Promise<PreviewResponse> {
+  const { requests, replacedIds, endingIds, skipsPorts, comparesMounts, findsDatabases } = question;
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
   );
@@ -30,9 +32,11 @@ export async function preview(
   const without = [...replacedIds, ...stopping];
   const admitted: WorkloadSpec[] = [];
   // Run the admission checks concurrently, because each may wait for a registry.
-  const checks = requests.map((request) =>
-    checkAdmission(context, request, { replacedIds: without, pendingGrants })
-  );
+  const checks = requests.map(async (request) => {
+    const spec = await checkAdmission(context, request, { replacedIds: without, pendingGrants });
+    await checkImageVolumes(context, spec, question.imageVolumes);
+    return spec;
+  });
   await Promise.allSettled(checks);
   const admit = (spec: WorkloadSpec) => {
     // Check the node's limit on host ports for all admitted replicas together. Replicas of a service share

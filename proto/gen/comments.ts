@@ -1593,6 +1593,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.PreviewRequest.skips_ports": "Whether to skip checking that the requested host ports are free. Set if the workloads already exist,\nbecause the called node may be in the middle of opening these ports for them.",
   "hypercore.v1.PreviewRequest.compares_mounts": "Whether the called node should find out which of its existing replicas mount the same data as each\nrequest. It then lists their services in the verdict's services_on_same_data.",
   "hypercore.v1.PreviewRequest.finds_databases": "Whether the called node should look for databases in the writable mounts of each request that it accepts.",
+  "hypercore.v1.PreviewRequest.image_volumes": "Names of volumes that the images of the requested replicas declare, and that are new or on the called\nnode. The node rejects a request if it cannot give these volumes the requested copies.",
   "hypercore.v1.PreviewResponse.verdicts": "For each spawn request, whether the node would accept it. Each request is judged on its own, except that\nthe limit on the number of host ports also counts the ports of earlier requests.",
   "hypercore.v1.PreviewResponse.free_addresses": "Number of free workload addresses, including those in subnets that the node can still claim.",
   "hypercore.v1.PreviewResponse.address_remedy": "What an operator can do to get more addresses.",

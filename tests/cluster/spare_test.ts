@@ -5,7 +5,7 @@ import { minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { untilRecordsAgree } from "./nodes.ts";
+import { NO_IMAGES, untilRecordsAgree } from "./nodes.ts";
 
 const CHOICES = /spare needs a third node.*no room.*add a node that stores data, or set min_copies: 1/;
 
@@ -13,7 +13,10 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
   shop.minCopies = 0;
-  const { holder, mirror, voter } = await shop.start();
+  const declaredVolumes = (ref: string) => Promise.resolve(ref === "cache:1" ? ["/cache"] : []);
+  const images = { ...NO_IMAGES, declaredVolumes };
+  const { holder, mirror, voter } = await shop.start(undefined, () => ({ images }));
+  holder.engine.declared.set("cache:1", ["/cache"]);
   const { volumeRecords, registers, cluster: { core } } = holder.running;
   const cli = async (line: string, expected = 0) => {
     const env = { HYPERCORE_API: `127.0.0.1:${holder.running.apiAddress.port}` };
@@ -26,11 +29,11 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
   const up = (
     name: string,
     settings: Record<string, object>,
-    { flags = "", code = 0, isShared = false } = {},
+    { flags = "", code = 0, isShared = false, image = "db:1" } = {},
   ) => {
     const file = `${holder.dataDir}/${name}.yaml`;
     const db = {
-      image: "db:1",
+      image,
       volumes: Object.keys(settings).map((volume) => `${volume}:/${volume}`),
       healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
       deploy: { placement: { constraints: [`node.hostname == ${holder.name}`] } },
@@ -108,6 +111,20 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     assert.match(await cli("spawn db:1 --volume blog:/data:copies=2", 1), CHOICES);
     assert.match(await cli("volume default --copies 2", 1), CHOICES);
     assert.doesNotMatch(await cli("apps") + await cli("volume list"), /blog/);
+  });
+
+  await step("so is a volume that only the image declares, whether it is new or in use", async () => {
+    const mirrored = { image: "cache:1", flags: "--copies 2", code: 1 };
+    assert.match(await up("feed", {}, mirrored), CHOICES);
+    assert.doesNotMatch(await cli("apps"), /feed/);
+    await up("feed", {}, { image: "cache:1" });
+    const before = ids("feed");
+    assert.match(await up("feed", {}, { ...mirrored, flags: "--copies 2 --dry-run" }), CHOICES);
+    assert.match(await up("feed", {}, mirrored), CHOICES);
+    assert.deepEqual(ids("feed"), before);
+    await up("feed", {}, { image: "cache:1", flags: "--copies 2 --min-copies 1" });
+    assert.deepEqual(numbers("feed.db..cache--1"), [2, 1]);
+    await cli("down --volumes feed");
   });
 
   await step("--min-copies 1 chooses the risk, and stays with the application", async () => {

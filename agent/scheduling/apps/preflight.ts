@@ -14,6 +14,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
@@ -59,6 +60,7 @@ import {
 import { takeOverNodes, withoutPorts } from "./changes/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./home_node/left_volumes.ts";
+import type { ImageVolume } from "./changes/image_volumes.ts";
 import { findSingleWorkers } from "./changes/single_workers.ts";
 
 export interface PreflightOptions {
@@ -93,6 +95,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   managed?: ManagedProject;
   /** The volumes that will be moved before the rollout. */
   left?: readonly LeftGroup[];
+  /** The volumes that only the images of the new replicas declare, and that should have mirrors. */
+  imageVolumes?: readonly ImageVolume[];
 }
 
 /** A replica that the rollout would start. */
@@ -100,6 +104,8 @@ interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
   /** Id of the old replica that the new one replaces. */
   formerId?: string;
   eligibility: Eligibility;
+  /** Whether the replica's data has yet to reach the node on which it starts, by a failover or a move. */
+  awaitsData: boolean;
 }
 
 /**
@@ -191,6 +197,7 @@ export class Preflight {
               vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
               pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
               pendingGrants: subject.isDryRun ? subject.pendingGrants : [],
+              imageVolumes: subject.imageVolumes,
               signal,
             },
           );
@@ -368,6 +375,7 @@ export class Preflight {
         service,
         eligibility,
         formerId: before?.workload.id,
+        awaitsData: lostNodeId !== undefined || moving !== undefined,
       });
     }
     const removed = replaced.filter(({ workload }) =>
@@ -424,7 +432,7 @@ export class Preflight {
    */
   async #survey(
     nodeId: string,
-    options: RolloutChanges & Pick<Subject, "pendingPaths" | "pendingGrants" | "signal"> & {
+    options: RolloutChanges & Pick<Subject, "pendingPaths" | "pendingGrants" | "imageVolumes" | "signal"> & {
       vacatedPorts: readonly number[];
     },
   ): Promise<
@@ -495,9 +503,9 @@ export class Preflight {
 
   #ask(
     nodeId: string,
-    { requests, starts, replaced, ending, yielding, pendingGrants, signal }:
+    { requests, starts, replaced, ending, yielding, pendingGrants, imageVolumes = [], signal }:
       & RolloutChanges
-      & Pick<Subject, "pendingGrants" | "signal">
+      & Pick<Subject, "pendingGrants" | "imageVolumes" | "signal">
       & {
         requests: VmSpawnRequest[];
       },
@@ -505,6 +513,12 @@ export class Preflight {
     const { manager, network } = this.#options;
     const idsOf = (instances: ListedInstance[]) =>
       instances.filter((instance) => instance.nodeId === nodeId).map(({ workload }) => workload.id);
+    // A node cannot know the settings of a group whose volumes it does not have yet.
+    const slotIds = starts.filter(({ awaitsData }) => !awaitsData)
+      .map(({ eligibility }) => eligibility.request.replica!.slotId);
+    const ownVolumes = imageVolumes.filter((volume) =>
+      (volume.nodeId ?? nodeId) === nodeId && slotIds.includes(slotOfVolume(volume.name)!)
+    );
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => {
         const own = [...ending, ...yielding].filter(({ workload }) =>
@@ -516,6 +530,7 @@ export class Preflight {
       endingIds: idsOf(ending),
       comparesMounts: true,
       findsDatabases: starts.some(({ service }) => sharedWrites(service).length > 0),
+      imageVolumes: ownVolumes.map(({ name }) => name),
     });
     if (nodeId === this.#options.nodeId) return manager.preview(question, pendingGrants);
     return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });

@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import type { AppRevision, Content, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRevision, Content, Plan, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type DockerMigration,
   DockerMigrationSchema,
@@ -24,6 +24,7 @@ import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } fro
 import { baseOf, type Current, servicesOf } from "./current.ts";
 import { type Draft, Drafter } from "./draft.ts";
 import { requireExternalVolumes } from "./external_volumes.ts";
+import { mirroredImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
@@ -83,10 +84,7 @@ export class ChangeApplier {
 
   /** Throws `precondition` if a change would start replicas without volumes that their service refers to. */
   async #checkVolumes({ current, revision }: Draft, options: ApplyOptions): Promise<void> {
-    const earlier = current?.bases[0]?.services ?? [];
-    const started = revision.services.filter((each) => startsReplicas(each, earlier)).map(({ service }) =>
-      service!
-    );
+    const started = startedServices({ current, revision });
     // A migration copies Docker's external volumes after its dry run.
     if (!options.isDryRun || options.takeOver === undefined) {
       await requireExternalVolumes(started, { ...this.#options, action: options.action });
@@ -123,6 +121,12 @@ export class ChangeApplier {
     { name, key, current, revision, changes, asked, directories, home }: Draft,
     { plan, left, options }: { plan: Plan; left: LeftGroups; options: ApplyOptions },
   ): Promise<void> {
+    const imageVolumes = await mirroredImageVolumes(revision.services, {
+      ...this.#options,
+      application: name,
+      started: startedServices({ current, revision }),
+      signal: options.signal,
+    });
     const checked = await this.#options.preflight.check(
       name,
       {
@@ -132,6 +136,7 @@ export class ChangeApplier {
         managed: asked.deployed &&
           mirroredProject(revision.services.map(({ service }) => service!), directories),
         left,
+        imageVolumes,
         ...options,
       },
     );
@@ -272,4 +277,10 @@ function withoutMountedVolumes(migration: DockerMigration, { services }: AppRevi
   const mounted = services.flatMap(({ service }) => requestedVolumes(service!.template!));
   const left = Object.entries(migration.leftVolumes).filter(([name]) => !mounted.includes(name));
   return { ...migration, leftVolumes: Object.fromEntries(left) };
+}
+
+/** Returns the services for which a change starts replicas. */
+function startedServices({ current, revision }: Pick<Draft, "current" | "revision">): Service[] {
+  const earlier = current?.bases[0]?.services ?? [];
+  return revision.services.filter((each) => startsReplicas(each, earlier)).map(({ service }) => service!);
 }
