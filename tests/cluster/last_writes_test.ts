@@ -78,11 +78,15 @@ Deno.test("machines that shut down together keep all copies whole and in sync", 
   };
 
   const shutdowns = [primary, ...mirrors].map(({ running }) => running.shutDown());
-  for (const { name, identity } of mirrors) {
-    const copies = primary.running.network.client(CopyService, identity.nodeId);
-    await until(`${name} is idle`, async () => (await copies.probe({})).refusal === "it is shutting down");
+  try {
+    for (const { name, identity } of mirrors) {
+      const copies = primary.running.network.client(CopyService, identity.nodeId);
+      const isDeparting = ({ message }: Error) => message.includes("it is shutting down");
+      await until(`${name} is idle`, () => copies.probe({}).then(() => false, isDeparting));
+    }
+  } finally {
+    mayExit.resolve();
   }
-  mayExit.resolve();
   await Promise.all(shutdowns);
 
   assert.deepEqual(answers, [true, true], "the mirrors are needed during the unmount");
