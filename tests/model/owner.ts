@@ -159,7 +159,7 @@ export class Owner {
         return await this.#untilDirectoryReturns();
       case "scale-out":
         await this.#expectRejection(`hypercore scale ${this.#name}/db=2`, "one writer");
-        return await this.#expectRejection(
+        return void await this.#expectRejection(
           `hypercore scale ${this.#name}/${webServiceOf(this.model.deployed)}=2`,
           "one writer",
         );
