@@ -12,6 +12,7 @@ import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
 import { checkSignature } from "../../agent/cluster/records/signing.ts";
 import { MemoryRecordDisk, memoryStore } from "../../agent/cluster/records/testing.ts";
 import { checkDataFormat, readDataFormat } from "../../agent/node/data_format.ts";
+import { UnconfirmedRecords } from "../../agent/operations/admin/unconfirmed_records.ts";
 import { recoverRecords } from "../../agent/operations/offsite/saved_records.ts";
 import {
   backupsIn,
@@ -119,6 +120,9 @@ for (const release of RELEASES) {
       newId: () => "0".repeat(12),
       nowMs: Date.now,
     });
+    // Recovered tokens are quarantined until the operator confirms them.
+    const enrolled = { everyone: [], revoked: [] };
+    await new UnconfirmedRecords({ records, enrolled, recordKinds: () => [] }).confirm("backup", []);
     for (const kind of ["secret", "setting", "api-token", "schedule", "app-revision", "content"]) {
       await RECORD_CHECKS[kind](records);
     }
