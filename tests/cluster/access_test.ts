@@ -30,6 +30,7 @@ const OF_NODES = [
   "InstanceService",
   "MetricsService",
   "JointService",
+  "NodeGrantService",
   "NodeLogService",
   "OffsiteNodeService",
   "PeerService",
