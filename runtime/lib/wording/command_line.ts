@@ -1,0 +1,45 @@
+/** A value in a command line: one word, or a list of words. */
+type Words = string | number | bigint | readonly (string | number)[];
+
+/** A word that no shell interprets. zsh expands a leading `=`. */
+const PLAIN = /^(?!=)[\p{L}\p{M}\p{N}_/.,:=@%+-]+$/u;
+
+/** Characters that a terminal would obey or hide. A line feed is excepted, because `$(…)` drops it. */
+const INVISIBLE = /(?:(?!\n)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])+/gu;
+
+/**
+ * Builds a command for a POSIX shell, to print as advice or to run. The template's own text is shell syntax, and stays as it is. Each
+ * value reaches the program as one word, and each list as its words, whatever they contain. Plain words get no quotes.
+ *
+ * Put no quotes around a value. Pass optional flags as a list, which may be empty.
+ *
+ * ```ts
+ * import assert from "node:assert/strict";
+ *
+ * const flags = ["--to", "n2"];
+ * assert.equal(commandLine`hypercore move ${"my app"} ${flags}`, "hypercore move 'my app' --to n2");
+ * ```
+ */
+export function commandLine(syntax: TemplateStringsArray, ...values: readonly Words[]): string {
+  let line = syntax[0];
+  for (const [at, value] of values.entries()) {
+    const words = [value].flat().map((word) => quote(String(word)));
+    line = words.length === 0 ? line.replace(/ $/, "") : line + words.join(" ");
+    line += syntax[at + 1];
+  }
+  return line;
+}
+
+function quote(word: string): string {
+  if (PLAIN.test(word)) return word;
+  const inQuotes = word.replaceAll("'", "'\\''").replace(
+    INVISIBLE,
+    (text) => `'"$(printf '${octal(text)}')"'`,
+  );
+  return `'${inQuotes}'`;
+}
+
+/** Returns the UTF-8 bytes of a text as escapes for `printf`. */
+function octal(text: string): string {
+  return [...new TextEncoder().encode(text)].map((byte) => `\\${byte.toString(8).padStart(3, "0")}`).join("");
+}
