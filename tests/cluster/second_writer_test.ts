@@ -45,11 +45,11 @@ Deno.test("data gets a second writer only with consent, and a database never", a
   await t.step("without consent, scale, up --scale and the API change nothing", async () => {
     for (const line of ["scale web=2", "up --scale web=2", "up --no-recreate --scale web=2"]) {
       assert.match(
-        await cli(line, 1),
+        await cli(line, 2),
         /2 replicas of "web" would write to the same data in "\/uploads".*--yes/,
       );
     }
-    assert.match(await cli("scale web=2", 1, typing("n")), /nothing was changed/);
+    assert.match(await cli("scale web=2", 1, typing("n")), /the services were not changed/);
     const events = clientOf(node, AppService).scale({ application: "shop", replicas: { web: 2 } });
     await assert.rejects(Array.fromAsync(events), /allows_shared_writes/);
     await cli("up --scale web=2 --dry-run");

@@ -10,7 +10,6 @@ import { withRollbackGrants } from "./consent/withdrawal.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { withChangeConsent } from "./rollout/change_consent.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
-import { askingForSharedWrites } from "./shared_writes.ts";
 import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
 
 type Options = ClientOptions & { verbose?: true; json?: true };
@@ -61,14 +60,15 @@ export async function scale(
   }
   const api = connectApi(options, io);
   const replicas = Object.fromEntries(services.map(({ service, replicas }) => [service, replicas]));
-  const run = (consent: { allowsSharedWrites: boolean }) =>
+  const action = `Cannot scale "${application}"`;
+  const request = { application, replicas };
+  return await withChangeConsent((consent) =>
     follow({
       api,
       application,
-      action: `Cannot scale "${application}"`,
-      call: (callOptions) => api.client(AppService).scale({ application, replicas, ...consent }, callOptions),
-    }, { options, io });
-  return await askingForSharedWrites(run, { isConsented: options.yes === true, io });
+      action,
+      call: (callOptions) => api.client(AppService).scale({ ...request, ...consent }, callOptions),
+    }, { options, io }), { action, options, io });
 }
 
 async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {

@@ -9,7 +9,7 @@ import { withdrawUnusedGrants } from "./consent/withdrawal.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
 import { loadChecksIfDockerIsInstalled, loadMigration, loadRecovery } from "./docker.ts";
 import { CommandJournal } from "./journal/mod.ts";
-import { askingForSharedWrites } from "./shared_writes.ts";
+import { withChangeConsent } from "./rollout/change_consent.ts";
 import { deploy, dryRun, follow } from "./steps/deploy.ts";
 import { Execution } from "./steps/execution.ts";
 import { deploymentOf, type LoadedProject, loadProject } from "./steps/load.ts";
@@ -71,10 +71,11 @@ export async function runUp(given: readonly string[], options: DeployOptions, io
     const { printRequest } = await import("./print_request.ts");
     return await printRequest(project, { ...options, services, recreated }, io);
   }
-  const isConsented = Boolean(options.scale?.length && (options.yes || options.dryRun));
-  return await askingForSharedWrites(
-    (consent) => upOrMigrate(given, { ...options, ...consent }, io),
-    { isConsented, io },
+  // The agent may ask for consent to a second writer in a check that precedes the deployment.
+  const allowsSharedWrites = Boolean(options.scale?.length && (options.yes || options.dryRun));
+  return await withChangeConsent(
+    (consent) => upOrMigrate(given, { ...options, allowsSharedWrites, ...consent }, io),
+    { action: "Cannot deploy", options, io },
   );
 }
 

@@ -92,32 +92,29 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeExport } = await import("./volume.ts");
       finish(await volumeExport(name, options, io));
     });
-  clientCommand(volume, "create").description(
+  newVolumeCommand(volume, "create").description(
     "create an empty volume, such as an external one of a Compose file",
   )
-    .argument("<name>", "name of the new volume")
-    .option(
-      "--node <node>",
-      "node on which to create the volume (default: the node that you are connected to)",
-    )
-    .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeCreate } = await import("./create.ts");
       finish(await volumeCreate(name, options, io));
     });
-  clientCommand(volume, "import").description(
-    "create a volume from a tar archive on standard input",
-  )
+  newVolumeCommand(volume, "import").description("create a volume from a tar archive on standard input")
+    .action(async (name, options) => {
+      const { volumeImport } = await import("./volume.ts");
+      finish(await volumeImport(name, options, io));
+    });
+}
+
+/** Adds a subcommand that creates a volume on a node. */
+function newVolumeCommand(volume: Command, name: string) {
+  return clientCommand(volume, name)
     .argument("<name>", "name of the new volume")
     .option(
       "--node <node>",
       "node on which to create the volume (default: the node that you are connected to)",
     )
-    .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeImport } = await import("./volume.ts");
-      finish(await volumeImport(name, options, io));
-    });
+    .addOption(jsonOption());
 }
 
 function addCopyCommands(volume: Command, io: Io, finish: Finish): void {

@@ -3,17 +3,19 @@ import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 
-/** The fields of a request with which a client accepts a risky image or a weaker route. */
+/** The fields of a request with which a client accepts a risky image, a weaker route or a second writer. */
 interface ChangeConsent {
   acceptsLaterData?: boolean;
   trustsLoadedImages?: boolean;
   acceptsWeakerRoutes?: boolean;
+  allowsSharedWrites?: boolean;
 }
 
 const QUESTIONS: readonly { tag: ErrorTag; field: keyof ChangeConsent; text: string }[] = [
   { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
   { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
   { tag: "weaker-routes", field: "acceptsWeakerRoutes", text: "Weaken these protections?" },
+  { tag: "shared-writes", field: "allowsSharedWrites", text: "Let the replicas write to the same data?" },
 ];
 
 /**
