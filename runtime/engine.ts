@@ -151,6 +151,11 @@ export interface ContainerEngine extends AsyncDisposable {
    * Returns whether two containers run in different network namespaces. Returns false if either has exited.
    */
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;
+  /**
+   * Returns whether the watchdog has killed a container's current task, because the lease on one of its
+   * volumes expired.
+   */
+  wasFenced(id: string): Promise<boolean>;
   /** Returns whether a running container listens on a TCP or UDP socket, other than on loopback. */
   isListening(container: ContainerInfo, options: { signal: AbortSignal }): Promise<boolean>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */

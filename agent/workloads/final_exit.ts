@@ -5,7 +5,6 @@
  * @module
  */
 
-import { volumeNames } from "../spec/mounts.ts";
 import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
 import { requestLabels } from "./labels.ts";
@@ -25,20 +24,17 @@ export async function isFinalExit(
   // The rollout fails instead, however the process has ended. The replica may be a database migration.
   if (context.options.isRollingOut(workload.id, replica)) return true;
   if (!replica.exitIsFinal || context.isShuttingDown) return false;
+  // The watchdog kills one process after the other, so the program may first exit with any code.
+  if (await context.options.engine.wasFenced(workload.id)) return false;
   return exitCode !== EXIT_KILLED || !await wasKilledByNode(context, workload);
 }
 
 /**
  * Reports whether the node has sent the SIGKILL that ended a workload's process: because the node's memory was
- * full, the lease on a volume expired, or the container's shim died.
+ * full, or the container's shim died.
  */
-async function wasKilledByNode({ options }: WorkloadContext, workload: Workload): Promise<boolean> {
-  const { id, oomReason, spec: { mounts }, record: { request } } = workload;
+async function wasKilledByNode({ options }: WorkloadContext, { id, oomReason }: Workload): Promise<boolean> {
   if (oomReason !== undefined) return oomReason === OOM_REASONS.node;
-  // The watchdog that enforces leases leaves no trace, so it counts as the sender for all mirrored volumes.
-  // The request tells of mirrors while the agent is starting, and has not opened the volumes yet.
-  const asksForMirrors = request.volumeCopies > 1 && volumeNames(mounts).length > 0;
-  if (asksForMirrors || options.volumes.areMirrored(mounts)) return true;
   // The task of an exited program stays until the agent deletes it. Only a dead shim takes the task along.
   const container = await options.engine.get(id).catch(() => undefined); // the call fails if containerd is unreachable
   return container?.status === "no-task";

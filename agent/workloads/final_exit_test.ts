@@ -21,7 +21,8 @@ Deno.test("only the program's own exit is final for a replica without a restart 
     ["a failure on mirrors", MIRRORED, (engine, id) => engine.exit(id, 1), "failed"],
     ["the node's memory", {}, (engine, id) => engine.oom(id, "node"), "running"],
     ["a dead shim", {}, (engine, id) => engine.loseTask(id), "running"],
-    ["an expired lease", MIRRORED, (engine, id) => engine.exit(id, 137), "running"],
+    ["a killed child on mirrors", MIRRORED, (engine, id) => engine.exit(id, 137), "failed"],
+    ["an expired lease", MIRRORED, (engine, id) => engine.fence(id), "running"],
     ["a policy", { restart: "on-failure" }, (engine, id) => engine.exit(id, 1), "running"],
     ["a spawned workload", { replica: undefined }, (engine, id) => engine.exit(id, 1), "running"],
   ];
@@ -57,4 +58,18 @@ Deno.test("an exit that was made final stays so while the agent is down", async 
   await using next = (await startManager({ engine, clock })).manager;
   await settle();
   assert.equal(next.get(workload.id).phase, "failed");
+});
+
+Deno.test("the watchdog's kill while the agent is down is not final, but the next run's exit is", async () => {
+  const { manager, engine, clock } = await startManager();
+  const { id } = await manager.spawn(replica(MIRRORED));
+  await manager[Symbol.asyncDispose]();
+  engine.fence(id);
+  await using next = (await startManager({ engine, clock })).manager;
+  clock.advance(1_000);
+  await settle();
+  assert.equal(next.get(id).phase, "running");
+  engine.exit(id, 137);
+  await settle();
+  assert.equal(next.get(id).phase, "failed");
 });

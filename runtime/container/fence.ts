@@ -131,13 +131,12 @@ export class WatchdogFence implements Fence {
   /** Starts a new watchdog, and then kills the previous one. */
   async #start(formerPid: number | undefined): Promise<void> {
     const { stateDir, containerdNamespace, cgroup } = this.#options;
-    const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
     const args = [
       "-c",
       WATCHDOG,
       "hypercore-fence",
       this.#path,
-      `${root}/${containerdNamespace}`,
+      parentCgroup(containerdNamespace),
       await Deno.realPath(stateDir),
       heartbeatRecord(),
       MANAGED_DIRECTORY_PREFIX,
@@ -151,6 +150,21 @@ export class WatchdogFence implements Fence {
     await replace(`${this.#path}.pid`, String(child.pid));
     if (cgroup !== undefined) await moveToCgroup(child.pid!, cgroup);
   }
+}
+
+/**
+ * Reports whether the watchdog has killed a container's current task. The watchdog marks the task's cgroup
+ * with a process limit of zero, which no workload can request. That mark needs no disk, outlasts the agent,
+ * and is deleted with the task.
+ */
+export async function wasFenced(containerdNamespace: string, id: string): Promise<boolean> {
+  return await readIfThere(`${parentCgroup(containerdNamespace)}/${id}/pids.max`) === "0\n";
+}
+
+/** Returns the parent of the containers' cgroups, in the hierarchy that has the controller `pids`. */
+function parentCgroup(containerdNamespace: string): string {
+  const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
+  return `${root}/${containerdNamespace}`;
 }
 
 /**

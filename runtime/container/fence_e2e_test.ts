@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { TestDisk } from "../../tests/support/disk.ts";
 import { until } from "../../tests/support/until.ts";
-import { type Deadline, WatchdogFence } from "./fence.ts";
+import { type Deadline, wasFenced, WatchdogFence } from "./fence.ts";
 import { removeCgroup } from "./orphaned_processes.ts";
 
 Deno.test("the watchdog kills the processes of a container at its deadline, and no others", async () => {
@@ -19,6 +19,7 @@ Deno.test("the watchdog kills the processes of a container at its deadline, and 
   };
   stack.defer(() => removeCgroup(`${root}/${containerdNamespace}`));
   const [late, due] = [await start("late"), await start("due/nested")];
+  await Deno.mkdir(`${root}/${containerdNamespace}/exited`);
   const fence = new WatchdogFence({ stateDir, containerdNamespace });
   stack.defer(() => fence.set(new Map()));
   const lateMs = 1_000 * Math.floor(fence.nowMs() / 1_000 + 3_600);
@@ -30,6 +31,7 @@ Deno.test("the watchdog kills the processes of a container at its deadline, and 
   await until("it runs", () => Deno.readTextFileSync(`/proc/${former.pid}/cmdline`).includes(stateDir));
   const deadlines = new Map<string, Deadline[]>([
     ["late", [{ atMs: 2 * lateMs }, { atMs: lateMs, heartbeat: { copyId: "copy", leaseMs: 1_000 } }]],
+    ["exited", [{ atMs: 0 }]],
     ["due", [{ atMs: lateMs }]],
   ]);
   await fence.set(deadlines);
@@ -39,10 +41,12 @@ Deno.test("the watchdog kills the processes of a container at its deadline, and 
   // As the next agent would. Renewals must not depend on free space.
   await disk.fill();
   const next = new WatchdogFence({ stateDir, containerdNamespace });
-  assert.deepEqual(await next.read(), new Map([["late", lateMs], ["due", lateMs]]));
+  assert.deepEqual(await next.read(), new Map([["late", lateMs], ["exited", 0], ["due", lateMs]]));
   await next.set(deadlines.set("due", [{ atMs: next.nowMs() + 1_000 }]));
   assert.equal((await due.status).signal, "SIGKILL");
   assert.equal(await Deno.readTextFile(`${stateDir}/fence.pid`), watchdog);
   late.kill("SIGTERM");
   assert.equal((await late.status).signal, "SIGTERM");
+  const marks = ["due", "late", "exited", "missing"].map((id) => wasFenced(containerdNamespace, id));
+  assert.deepEqual(await Promise.all(marks), [true, false, false, false]);
 });

@@ -52,6 +52,7 @@ import {
 } from "./context.ts";
 import { Creation } from "./create.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
+import { wasFenced } from "./fence.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
@@ -301,6 +302,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean> {
     return inDifferentNetworkNamespaces([a.pid, b.pid]);
+  }
+
+  wasFenced(id: string): Promise<boolean> {
+    return wasFenced(this.#context.client.namespace, id);
   }
 
   isListening(container: ContainerInfo, { signal }: { signal: AbortSignal }): Promise<boolean> {

@@ -64,6 +64,19 @@ unmount_managed_directory() {
     ioctl(ROOT, 0x8004587D, $flags = pack("L", 2))' "$2"
 }
 
+# kill_container CGROUP: kills a container's processes, if it has any. First sets its process limit to zero,
+# which stops it from forking, and is the mark that `wasFenced` in fence.ts reads.
+kill_container() {
+  [ -n "$(processes_in "$1")" ] || return
+  echo 0 >"$1/pids.max"
+  # shellcheck disable=SC2046
+  kill -9 $(processes_in "$1")
+}
+
+processes_in() {
+  find "$1" -name cgroup.procs -exec cat {} +
+}
+
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
   now=${now%.*} expired=
@@ -78,8 +91,7 @@ while [ -e "$1" ]; do
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     case $id in "$managed_prefix"*) unmount_managed_directory "$id" "$3/mirrors/$copy" & continue ;; esac
-    pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
-    [ -z "$pids" ] || kill -9 $pids
+    kill_container "$2/$id"
   done <"$1"
   [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
   read -r later rest </proc/uptime

@@ -51,6 +51,8 @@ interface Entry {
   log: MemoryLog;
   startedAtMs: number;
   waitedMs?: number;
+  /** Pid of the latest task that the watchdog has killed. */
+  fencedPid?: number;
   removedAtMs?: number;
 }
 
@@ -316,6 +318,11 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return Promise.resolve(false);
   }
 
+  wasFenced(id: string): Promise<boolean> {
+    const entry = this.#entries.get(id);
+    return Promise.resolve(entry !== undefined && entry.fencedPid === entry.info.pid);
+  }
+
   isListening({ image }: ContainerInfo): Promise<boolean> {
     return Promise.resolve(!this.workerImages.has(image));
   }
@@ -447,6 +454,13 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   oom(id: string, cause: OomCause = "limit"): void {
     this.#entry("end", id);
     this.#emit({ type: "oom", id, cause });
+    this.exit(id, EXIT_KILLED);
+  }
+
+  /** Simulates a kill by the watchdog that enforces the leases on volumes. */
+  fence(id: string): void {
+    const entry = this.#entry("end", id);
+    entry.fencedPid = entry.info.pid;
     this.exit(id, EXIT_KILLED);
   }
 

@@ -89,6 +89,10 @@ export class Containers extends MemoryEngine {
     if (this.#tasks.has(id)) this.exit(id, EXIT_KILLED);
   }
 
+  override fence(id: string): void {
+    if (this.#tasks.has(id)) super.fence(id);
+  }
+
   /** Leaves the containers without their tasks, as a reboot does. */
   losePower(): void {
     for (const id of this.#tasks.keys()) this.loseTask(id);

@@ -227,7 +227,7 @@ export class Machine extends Host {
     // All machines share one process, which reads this only once. The empty state directory shows the boot.
     this.disk.put(`${RANDOM_DIR}/boot_id`, "simulated");
     this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
-    this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.kill(id));
+    this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.fence(id));
     kernel.run(() => this.#watchdog.start());
     kernel.run(() => setInterval(() => this.#writeHistoryBack(), WRITEBACK_MS));
   }
