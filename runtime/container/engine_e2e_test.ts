@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { afterPause } from "../io/after_pause.ts";
 import type { ContainerEvent } from "../engine.ts";
 import { TRIAL_ID } from "../network/contract.ts";
+import { WatchdogFence } from "./fence.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 import { sharedBench } from "../../tests/support/shared_bench.ts";
 import { until as untilTrue } from "../../tests/support/until.ts";
@@ -91,6 +92,27 @@ Deno.test("a container is created, listed, restarted and removed without leftove
   assert.deepEqual(await engine.list(), []);
   await engine.remove(id);
   assert.deepEqual(await bench.leftovers(), []);
+});
+
+Deno.test("the watchdog's kill is known until the container restarts", async () => {
+  const bench = await sharedBench();
+  const { engine, containerd: { scratch, namespace } } = bench;
+  const id = bench.id();
+  const untilStopped = () =>
+    untilTrue("it has stopped", async () => (await engine.get(id)).status === "stopped");
+  await using stack = new AsyncDisposableStack();
+  await engine.create(bench.spec(id));
+  stack.defer(() => engine.remove(id));
+  const fence = new WatchdogFence({ stateDir: scratch, containerdNamespace: namespace });
+  stack.defer(() => fence.set(new Map()));
+  await fence.set(new Map([[id, [{ atMs: 0 }]]]));
+  await untilStopped();
+  await fence.set(new Map());
+  assert.equal(await engine.wasFenced(id), true);
+  const { pid } = await engine.restart(id);
+  Deno.kill(pid, "SIGKILL");
+  await untilStopped();
+  assert.equal(await engine.wasFenced(id), false);
 });
 
 Deno.test("an exit without containerd is reported once containerd is back", async () => {
