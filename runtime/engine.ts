@@ -318,6 +318,11 @@ export interface CreateOptions {
    * `targets` are the paths of these volumes in the container. By default, each path gets an anonymous volume. Only for `create`.
    */
   mountDeclared?: (targets: readonly string[]) => Promise<readonly ContainerMount[]>;
+  /**
+   * Called for each share once it is mounted at the host's `path`, before the container starts. An error
+   * prevents the start.
+   */
+  checkShare?: (share: { target: string; path: string }, signal: AbortSignal) => Promise<void>;
 }
 
 export interface RestartOptions extends CreateOptions {

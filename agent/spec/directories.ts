@@ -2,7 +2,7 @@ import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { isWithin, requestedVolumes } from "./mounts.ts";
-import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
+import { isPublicPath, isSystemPath, isVolumeName } from "../../runtime/volumes/names.ts";
 import { shellWord } from "../../runtime/lib/text.ts";
 import { entryFor } from "../../runtime/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
@@ -160,4 +160,17 @@ export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): strin
  */
 export function probedPath(request: Pick<VmSpawnRequest, "replica" | "job">, path: string): string {
   return entryFor(owningApplication(request), path);
+}
+
+/** Returns the mounts through which all replicas of a service write to the same data, if it has several. */
+export function commonWrites({ template, isGlobal }: Service): Mount[] {
+  const { mounts, onePerNode } = template!;
+  return mounts.filter((mount) => {
+    if (mount.readOnly) return false;
+    if (mount.type === "volume") return !isGlobal && isVolumeName(mount.source);
+    if (mount.type !== "bind") return mount.type === "share";
+    // With one replica per node, each has a directory of its own, unless the nodes share the directory.
+    if ((onePerNode || isGlobal) && mount.pinned !== false) return false;
+    return dataPaths({ mounts: [{ ...mount, pinned: undefined }] }).length > 0;
+  });
 }

@@ -1,7 +1,14 @@
 import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { CreateOptions } from "../../runtime/engine.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { SHARED_MOUNTS } from "../../runtime/vm/specs.ts";
-import { databaseIn } from "../../runtime/volumes/databases.ts";
+import {
+  databaseAt,
+  databaseIn,
+  databaseInShare,
+  sharedDatabaseReason,
+} from "../../runtime/volumes/databases.ts";
 import {
   type FileLocation,
   haveCommonFiles,
@@ -53,7 +60,7 @@ export async function servicesOnSameData(
 /** Returns the writable mounts of a request that contain a database on this node, each with the database's name. */
 export async function findDatabases(
   { options: { volumes } }: WorkloadContext,
-  { mounts }: VmSpawnRequest,
+  { mounts }: Pick<VmSpawnRequest, "mounts">,
 ): Promise<{ name: string; target: string }[]> {
   const found = [];
   for (const { type, source, subpath, target, readOnly } of mounts) {
@@ -66,6 +73,34 @@ export async function findDatabases(
     if (database !== undefined) found.push({ name: database.name, target });
   }
   return found;
+}
+
+/**
+ * Throws `invalid` if a replica would be an additional writer of a database. The plan of a deployment cannot
+ * know that for data that is not mounted, so call this before each start, once the volumes are mounted. Shares
+ * are mounted only during the start, so pass the result to the engine.
+ */
+export async function rejectSecondServer(
+  context: WorkloadContext,
+  { mounts, env, replica }: VmSpawnRequest,
+): Promise<Pick<CreateOptions, "checkShare">> {
+  if (replica === undefined || replica.sharedTargets.length === 0) return {};
+  const { service, slot, sharedTargets } = replica;
+  const refusal = (database: { name: string; target: string }) => {
+    const reason = sharedDatabaseReason(`several replicas of "${service}"`, database);
+    // The code `invalid` keeps the cluster from blaming this node, and moving the volumes to another one.
+    return new RuntimeError("invalid", `Cannot start replica ${slot}: ${reason}`);
+  };
+  const shared = mounts.filter(({ target }) => sharedTargets.includes(target));
+  const [found] = await findDatabases(context, { mounts: shared });
+  if (found !== undefined) throw refusal(found);
+  return {
+    async checkShare({ target, path }, signal) {
+      if (!sharedTargets.includes(target)) return;
+      const database = databaseAt(target, env) ?? await databaseInShare(path, signal);
+      if (database !== undefined) throw refusal({ name: database.name, target });
+    },
+  };
 }
 
 /**

@@ -26,6 +26,7 @@ import { useImagePort } from "./image_port.ts";
 import { ImageVolumes } from "./image_volumes.ts";
 import { encodeLabels, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
+import { rejectSecondServer } from "./shared_data.ts";
 import {
   checkSharing,
   filterLabels,
@@ -294,9 +295,10 @@ async function createContainer(
     memory: context.memory,
   });
   const labels = { ...given.labels, ...filterLabels(context, workload) };
-  const start = () =>
-    engine.create({ ...given, labels }, {
+  const start = async () =>
+    await engine.create({ ...given, labels }, {
       ...options,
+      ...await rejectSecondServer(context, record.request),
       ...(declared !== undefined && { mountDeclared: (targets) => declared.mount(targets) }),
     });
   try {

@@ -16,6 +16,7 @@ import { joinedWorkload } from "../spec/namespaces.ts";
 import { isMovableWriter } from "../spec/shares.ts";
 import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
+import { rejectSecondServer } from "./shared_data.ts";
 import { rejoinNetworks, requireGrants, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
 import { discardVm } from "./sleep/suspension.ts";
@@ -324,9 +325,10 @@ export class Supervisor {
         });
       }
       await requireGrants(this.#context, { request: record.request, spec: workload.spec, signal });
+      const checks = await rejectSecondServer(this.#context, record.request);
       const secrets = await this.#context.openSecrets(workload, signal);
       using permit = await this.#context.startsOf(workload.spec).acquire(signal);
-      const options = { signal, labels: encodeState(next), ...secrets };
+      const options = { signal, labels: encodeState(next), ...secrets, ...checks };
       const start = () => engine.restart(workload.id, options);
       const container = await startJoined(this.#context, workload, { start, permit }).catch((error) =>
         this.#started(workload, error)

@@ -127,6 +127,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.Replica.has_default_hostname": "Whether `hostname` in the spawn request is the replica's own default host name. False if the service sets\none host name for all its replicas.",
   "cluster.services.api.Replica.application_id": "Hexadecimal id that distinguishes the application from earlier applications of the same name.",
   "cluster.services.api.Replica.exit_is_final": "Whether the replica is not restarted after its program exits. Copied from Service.exit_is_final in\napp.proto.",
+  "cluster.services.api.Replica.shared_targets": "Targets of the mounts through which this replica would be an additional writer of its service's data. The\nreplica does not start if one of them contains a database. Empty for the service's first replica.",
   "cluster.services.api.ContentFile": "A read-only file or directory in a container, whose content is stored in a cluster record.",
   "cluster.services.api.ContentFile.record": "Key of the cluster record with the content: \"secret/NAME\", or \"content/APP/NAME\" for a file of an\napplication.",
   "cluster.services.api.ContentFile.target": "Absolute path in the container.",

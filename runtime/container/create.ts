@@ -280,7 +280,8 @@ export class Creation {
 
   async #mountShares(signal: AbortSignal): Promise<void> {
     const { firstHostId } = this.#network;
-    this.#shares = await this.#context.shares.mount(this.#spec, { firstHostId, signal });
+    const { checkShare } = this.#options;
+    this.#shares = await this.#context.shares.mount(this.#spec, { firstHostId, checkShare, signal });
     await this.#context.shares.seed(this.#spec, {
       layers: snapshotLayers(await this.#preparing!) ?? [],
       signal,

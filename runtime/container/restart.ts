@@ -250,6 +250,7 @@ class Restart {
       files: this.#options.files,
     }, {
       firstHostId: this.#network.firstHostId,
+      checkShare: this.#options.checkShare,
       signal,
     });
   }

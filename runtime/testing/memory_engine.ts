@@ -95,6 +95,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly healthchecks = new Map<string, ImageHealthcheck>();
   /** The lowest port that each image exposes, by image reference. */
   readonly exposedPorts = new Map<string, number>();
+  /** Directories that stand in for shares, by the address of the share. */
+  readonly sharePaths = new Map<string, string>();
   /** Names of the keys that signed images, by image reference. */
   readonly signers = new Map<string, string>();
   /** Paths that images declare as volumes, by image reference. */
@@ -166,6 +168,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       const declared = (this.declared.get(spec.image) ?? [])
         .filter((path) => !spec.mounts?.some(({ target }) => target === path));
       if (declared.length > 0) await options.mountDeclared?.(declared);
+      await this.#checkShares(spec, options);
       await this.#steps("create", spec.id, options);
       const info: ContainerInfo = {
         id: spec.id,
@@ -210,10 +213,18 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     });
   }
 
+  async #checkShares({ mounts = [] }: ContainerSpec, { checkShare, signal }: CreateOptions): Promise<void> {
+    for (const { source, target } of mounts.filter((mount) => mount.type === "share")) {
+      const path = this.sharePaths.get(source);
+      if (path !== undefined) await checkShare?.({ target, path }, signal ?? new AbortController().signal);
+    }
+  }
+
   #restart(verb: "restart" | "prepare", id: string, options: RestartOptions): Promise<ContainerInfo> {
     return this.#lock.run(id, async () => {
       await this.#begin(verb, id, options.signal);
       const entry = this.#entry(verb, id);
+      await this.#checkShares(entry.spec, options);
       const { info } = entry;
       if (info.status === "running" || info.status === "paused") {
         throw new RuntimeError("precondition", `Cannot ${verb} container "${id}": it is ${info.status}`);

@@ -6,6 +6,7 @@
  */
 
 import { posix } from "node:path";
+import { runCommand } from "../lib/command.ts";
 import { isWithin } from "./names.ts";
 
 export interface Database {
@@ -33,6 +34,9 @@ const DATABASES: readonly Database[] = [
 
 /** Maximum number of entries of a directory that {@linkcode databaseIn} searches for subdirectories. */
 const MAX_ENTRIES = 64;
+
+/** Time after which the search of a share is given up, in milliseconds. */
+const SHARE_TIMEOUT_MS = 30_000;
 
 /**
  * Returns the database that stores its data in a mount, judging by the mount's path in the container. `env` has
@@ -64,6 +68,31 @@ export async function databaseIn(
     const database = await databaseIn(`${directory}/${name}`);
     if (database !== undefined) return database;
   }
+}
+
+/**
+ * Like {@linkcode databaseIn} with subdirectories, for a mounted share. Only child processes access the share,
+ * so that an unresponsive server cannot block a thread of the agent. Throws if the search times out.
+ */
+export async function databaseInShare(path: string, signal?: AbortSignal): Promise<Database | undefined> {
+  const limits = { timeoutMs: SHARE_TIMEOUT_MS, signal };
+  const list = `find "$1" -mindepth 1 -maxdepth 1 -printf '%y%p\\0' | head -z -n ${MAX_ENTRIES}`;
+  const listed = await runCommand({ program: "sh", args: ["-c", list, "sh", path], ...limits });
+  const below = listed.stdout.split("\0").flatMap((entry) => entry.startsWith("d") ? entry.slice(1) : []);
+  const markers = [path, ...below].flatMap((each) => DATABASES.map(({ marker }) => `${each}/${marker}`));
+  // `find` exits with 1, because most of these paths do not exist.
+  const args = [...markers, "-maxdepth", "0", "-type", "f", "-printf", "%f\\n"];
+  const found = (await runCommand({ program: "find", args, ...limits })).stdout.split("\n");
+  return DATABASES.find(({ marker }) => found.includes(marker));
+}
+
+/** Returns why `writers`, such as `2 replicas of "db"`, may not share a database's mount, with the remedy. */
+export function sharedDatabaseReason(
+  writers: string,
+  { name, target }: { name: string; target: string },
+): string {
+  return `${writers} would write to the same ${name} data in "${target}", which corrupts it; ` +
+    "keep 1 replica, or give each server a service and a volume of its own";
 }
 
 async function subdirectories(directory: string): Promise<string[]> {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { databaseAt, databaseIn } from "./databases.ts";
+import { databaseAt, databaseIn, databaseInShare } from "./databases.ts";
 
 Deno.test("a database is recognized by the target of its mount", () => {
   const table: [string, string[], string | undefined][] = [
@@ -24,6 +24,10 @@ Deno.test("a database is recognized by its marker file", async () => {
   assert.equal((await databaseIn(`${dir}/maria`))?.name, "MariaDB");
   assert.equal((await databaseIn(dir, options))?.name, "MariaDB");
   assert.equal(await databaseIn(dir), undefined);
+  for (const path of [dir, `${dir}/maria`]) assert.equal((await databaseInShare(path))?.name, "MariaDB");
+  await Deno.mkdir(`${dir}/other`);
+  await Deno.symlink("../maria", `${dir}/other/link`);
+  assert.equal(await databaseInShare(`${dir}/other`), undefined);
   for (const path of ["missing", "maria/ibdata1"]) {
     assert.equal(await databaseIn(`${dir}/${path}`, options), undefined);
   }

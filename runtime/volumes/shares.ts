@@ -1,7 +1,7 @@
 import { lookup } from "node:dns/promises";
 import { dirname } from "node:path";
 import type { RamFile, ShareMount } from "../container_options.ts";
-import type { ContainerSpec } from "../engine.ts";
+import type { ContainerSpec, CreateOptions } from "../engine.ts";
 import { mountCommand, UNMOUNT_LAZILY } from "../files/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
@@ -83,7 +83,10 @@ export class Shares {
    */
   async mount(
     { id, mounts = [], files = [] }: Pick<ContainerSpec, "id" | "mounts" | "files">,
-    { firstHostId = 0, signal }: { firstHostId?: number; signal: AbortSignal },
+    { firstHostId = 0, checkShare, signal }: Pick<CreateOptions, "checkShare"> & {
+      firstHostId?: number;
+      signal: AbortSignal;
+    },
   ): Promise<AsyncDisposable> {
     const shares = mounts.filter((mount) => mount.type === "share");
     await using stack = new AsyncDisposableStack();
@@ -95,7 +98,9 @@ export class Shares {
     await Deno.chown(`${this.#dir}/${id}`, firstHostId, firstHostId);
     for (const share of shares) {
       const file = files.find(({ target }) => target === share.target);
-      await mountShare(share, { path: this.pathOf(id, share), file, signal });
+      const path = this.pathOf(id, share);
+      await mountShare(share, { path, file, signal });
+      await checkShare?.({ target: share.target, path }, signal);
     }
     return stack.move();
   }

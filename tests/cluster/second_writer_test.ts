@@ -86,3 +86,52 @@ Deno.test("data gets a second writer only with consent, and a database never", a
     assert.deepEqual([await count("db:1"), await count("store:1")], [1, 1]);
   });
 });
+
+Deno.test("a database that the plan cannot see gets no second server", async (t) => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [node] = cluster.nodes;
+  const cwd = `${node.dataDir}/shop`;
+  await Deno.mkdir(`${cwd}/share/17`, { recursive: true });
+  await Deno.writeTextFile(`${cwd}/share/17/PG_VERSION`, "17");
+  for (const { engine } of cluster.nodes) {
+    engine.onExec = withoutShell();
+    engine.sharePaths.set("nfs://nas/tables", `${cwd}/share`);
+  }
+  const volumes = { tables: { driver_opts: { type: "nfs", device: ":/tables", o: "addr=nas" } } };
+  const env = {
+    HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+    HYPERCORE_DATA_DIR: node.dataDir,
+    HOME: cwd,
+  };
+  const files = { [`${node.dataDir}/token`]: "root" };
+  const cli = (line: string) => runCli(line.split(" "), { cwd, env, files });
+  const up = async (image: string, keys = {}) => {
+    const services = { db: server(image, "tables:/srv", keys) };
+    await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify({ services, volumes }));
+    return await cli("up --yes");
+  };
+  const servers = async () => {
+    const containers = (await Promise.all(cluster.nodes.map(({ engine }) => engine.list()))).flat();
+    return containers.filter(({ status }) => status === "running").map(({ image }) => image);
+  };
+  const isRejected = ({ code, out, err }: { code: number; out: string; err: string }) => {
+    assert.equal(code, 1, out + err);
+    assert.match(err, /replicas of "db" would write to the same PostgreSQL data in "\/srv".*keep 1 replica/);
+  };
+
+  await t.step("two replicas that start at once", async () => {
+    isRejected(await up("db:1", { scale: 2 }));
+    assert.ok((await servers()).length <= 1);
+  });
+  await t.step("a single replica starts, restarts and is updated", async () => {
+    for (const { code, err } of [await up("db:1"), await cli("restart db"), await up("db:2")]) {
+      assert.equal(code, 0, err);
+    }
+  });
+  await t.step("scale and a global service", async () => {
+    isRejected(await cli("scale db=2 --yes"));
+    assert.deepEqual(await servers(), ["db:2"]);
+    isRejected(await up("db:2", { deploy: { mode: "global" } }));
+    assert.deepEqual(await servers(), ["db:2"]);
+  });
+});

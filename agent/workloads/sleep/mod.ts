@@ -17,6 +17,7 @@ import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
+import { rejectSecondServer } from "../shared_data.ts";
 import { requireGrants } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
 import { STATE_REASONS } from "../../spec/state_reasons.ts";
@@ -384,7 +385,8 @@ export class Sleeper implements WorkloadSleeper {
       generation: record.generation + 1,
       waitedMs: undefined,
     });
-    const container = await engine.prepare(id, { signal, labels, ...secrets });
+    const checks = await rejectSecondServer(this.#context, record.request);
+    const container = await engine.prepare(id, { signal, labels, ...secrets, ...checks });
     signal.throwIfAborted();
     workload.setContainer(container);
     this.#prepared.set(id, secrets);
@@ -400,6 +402,7 @@ export class Sleeper implements WorkloadSleeper {
     const { id, container } = workload;
     await requireGrants(this.#context, { request: workload.record.request, spec: workload.spec, signal });
     await volumes.requireCurrent(workload.spec.mounts, signal);
+    const checks = await rejectSecondServer(this.#context, workload.record.request);
     const secrets = await this.#context.openSecrets(workload, signal);
     if (await resumeVm(this.#context, workload, { ...secrets, signal })) return;
     const generation = workload.record.generation + 1;
@@ -418,7 +421,7 @@ export class Sleeper implements WorkloadSleeper {
     const record = { ...next, waitedMs };
     const labels = encodeState(record);
     using _place = await this.#context.startsOf(workload.spec).acquire(signal);
-    const created = await engine.restart(id, { signal, labels, ...secrets });
+    const created = await engine.restart(id, { signal, labels, ...secrets, ...checks });
     signal.throwIfAborted();
     workload.run(created, this.#context.afterBoot(workload, record));
     if (created.address !== container?.address) await this.#context.syncRoutes();

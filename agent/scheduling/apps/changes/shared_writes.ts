@@ -8,9 +8,8 @@
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { databaseAt } from "../../../../runtime/volumes/databases.ts";
-import { isVolumeName } from "../../../../runtime/volumes/names.ts";
-import { dataPaths } from "../../../spec/directories.ts";
+import { databaseAt, sharedDatabaseReason } from "../../../../runtime/volumes/databases.ts";
+import { commonWrites } from "../../../spec/directories.ts";
 import { refusal } from "../check_application.ts";
 import { replicaCount } from "../core/releases.ts";
 
@@ -23,16 +22,7 @@ interface DatabaseMount {
 
 /** Returns the mounts through which several replicas of a service can write to the same data. */
 export function sharedWrites(service: Service): Mount[] {
-  if (replicaCount(service) < 2) return [];
-  const { mounts, onePerNode } = service.template!;
-  return mounts.filter((mount) => {
-    if (mount.readOnly) return false;
-    if (mount.type === "volume") return isVolumeName(mount.source);
-    if (mount.type !== "bind") return mount.type === "share";
-    // With one replica per node, each has a directory of its own, unless the nodes share the directory.
-    if (onePerNode && mount.pinned !== false) return false;
-    return dataPaths({ mounts: [{ ...mount, pinned: undefined }] }).length > 0;
-  });
+  return replicaCount(service) < 2 ? [] : commonWrites(service);
 }
 
 /**
@@ -47,9 +37,8 @@ export function rejectSharedDatabase(
     const database = found.find((each) => each.target === target) ??
       databaseAt(target, service.template!.env);
     if (database === undefined) continue;
-    const reason = `${replicaCount(service)} replicas of "${service.name}" would write to the same ` +
-      `${database.name} data in "${target}", which corrupts it; keep 1 replica, or give each server a service ` +
-      "and a volume of its own";
+    const writers = `${replicaCount(service)} replicas of "${service.name}"`;
+    const reason = sharedDatabaseReason(writers, { name: database.name, target });
     throw refusal(action, "precondition", reason);
   }
 }

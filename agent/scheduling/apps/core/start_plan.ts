@@ -14,6 +14,7 @@ import {
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import {
   commonDirectory,
+  commonWrites,
   hasData,
   howToLeave,
   namedNode,
@@ -479,6 +480,10 @@ export function replicaRequest(
   const sharers = services.map((release) => release.service!)
     .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
   const hostname: string | undefined = release.hostnames[replica.id];
+  // The first slot may always start, so that exactly one of the replicas that start together gets a database.
+  // A global service has no such slot, because a node that joins may take any free one.
+  const isAdditional = service.isGlobal ? release.nodes.length > 1 : slot > 1;
+  const shared = isAdditional ? commonWrites(service.isGlobal ? declared : service) : [];
   return create(VmSpawnRequestSchema, {
     ...service.template!,
     hostname: hostname ?? service.template!.hostname,
@@ -493,6 +498,7 @@ export function replicaRequest(
       hasDefaultHostname: hostname !== undefined,
       sticky: service.sticky,
       exitIsFinal: service.exitIsFinal,
+      sharedTargets: shared.map(({ target }) => target),
       revision,
       sharers: sharers.map(({ name }) => name),
       healthIsOptional,

@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { until } from "../../tests/support/until.ts";
+import { request, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
+
+Deno.test("an additional replica neither starts nor restarts on a database in a mounted volume", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  let isMounted = false;
+  const volumes: typeof UNCHECKED_VOLUMES = Object.assign(Object.create(UNCHECKED_VOLUMES), {
+    dataPath: () => isMounted ? dir : `${dir}/unmounted`,
+    acquire(...call: Parameters<typeof UNCHECKED_VOLUMES.acquire>) {
+      isMounted = true;
+      return UNCHECKED_VOLUMES.acquire(...call);
+    },
+  });
+  const { manager, engine, clock } = await startManager({ volumes });
+  stack.use(manager);
+  const spawn = (slot: number) =>
+    manager.spawn(request({
+      ports: {},
+      restart: "always",
+      mounts: [{ type: "volume", source: "tables", target: "/srv" }],
+      replica: {
+        application: "shop",
+        service: "db",
+        slot,
+        slotId: `shop.db/${slot}`,
+        sharedTargets: slot > 1 ? ["/srv"] : [],
+      },
+    }));
+  const reason = /several replicas of "db" would write to the same MongoDB data in "\/srv"/;
+
+  const early = await spawn(2);
+  await Deno.writeTextFile(`${dir}/WiredTiger`, "");
+  isMounted = false;
+  await assert.rejects(spawn(3), { code: "invalid", message: reason });
+  const first = await spawn(1);
+  for (const { id } of [first, early]) engine.exit(id, 1);
+  await until("only the first replica has restarted", () => {
+    clock.advance(0);
+    return first.record.restarts === 1 && reason.test(early.reason);
+  });
+  assert.equal((await engine.get(early.id)).status, "stopped");
+});
