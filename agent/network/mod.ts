@@ -154,8 +154,14 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     }),
   );
   const setSiteSettings = () => {
-    const { baseDomain, suspendedBaseDomain, hstsSeconds, trustedProxies } = settings.current;
-    return proxy.setSiteSettings({ baseDomain, suspendedBaseDomain, hstsSeconds, trustedProxies });
+    const { baseDomain, suspendedBaseDomain, areUrlsPublic, hstsSeconds, trustedProxies } = settings.current;
+    return proxy.setSiteSettings({
+      baseDomain,
+      suspendedBaseDomain,
+      areUrlsPublic,
+      hstsSeconds,
+      trustedProxies,
+    });
   };
   stack.defer(settings.listen(setSiteSettings));
   // Send the base domain, HSTS and trusted proxy settings to the proxy before any route opens a port to

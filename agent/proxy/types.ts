@@ -62,6 +62,11 @@ export interface Destination {
    */
   isHidden?: boolean;
   /**
+   * Whether the host names answer only clients on a node or in a private network, unless
+   * {@linkcode SiteSettings.areUrlsPublic} is set. Never set together with `domains` or `ownsPort`.
+   */
+  isPrivate?: boolean;
+  /**
    * Whether the workload or service was serving and is expected back. While there is no route, requests wait
    * instead of failing.
    */
@@ -432,6 +437,8 @@ export interface SiteSettings {
    * route to the workloads, unless a workload has the name as an explicit domain.
    */
   suspendedBaseDomain?: string;
+  /** Whether the owner has set a base domain for visitors, which overrides {@linkcode Destination.isPrivate}. */
+  areUrlsPublic?: boolean;
   /** `max-age` of Strict-Transport-Security (HSTS) for domains with a certificate, in seconds. Absent to disable HSTS. */
   hstsSeconds?: number;
   /**

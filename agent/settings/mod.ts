@@ -125,9 +125,12 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
   // authority, because the binding is valid only there.
   if (inForce.acme !== undefined && inForce.acme[0] !== values.acme![0]) values["acme-eab"] = own["acme-eab"];
   const mirrors = Map.groupBy((values["registry-mirror"] ?? []).map(mirrorOf), ({ registry }) => registry);
+  const suspendedBaseDomain = "cluster-base-url" in own ? undefined : suspended["cluster-base-url"]?.[0];
   return {
     baseDomain,
-    suspendedBaseDomain: "cluster-base-url" in own ? undefined : suspended["cluster-base-url"]?.[0],
+    suspendedBaseDomain,
+    // A quarantined base domain counts, so that the loss of the node that wrote it takes no site offline.
+    areUrlsPublic: [values["cluster-base-url"]?.[0], suspendedBaseDomain].some(isPublicBase),
     hstsSeconds: hsts === undefined ? undefined : hstsSeconds(hsts),
     trustedProxies: values["trusted-proxy"] ??
       (isComplete && !("trusted-proxy" in suspended) ? [] : "unknown"),
@@ -137,6 +140,11 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
       mirrors.entries().map(([registry, all]) => [registry, all.map(({ url }) => url)]),
     ),
   } satisfies EffectiveSettings;
+}
+
+/** Whether a base domain is set, and can lead other machines to the cluster, which `localhost` cannot (RFC 6761 §6.3). */
+function isPublicBase(baseDomain: string | undefined): boolean {
+  return baseDomain !== undefined && baseDomain.split(".").at(-1) !== INSTALLED_BASE_URL;
 }
 
 function acmeConfig(

@@ -34,3 +34,13 @@ Deno.test("the cluster's account binding is not used with a node's own authority
   assert.deepEqual((await settingsOf({}, cluster)).acme!.external, { kid: "ann", key: "key" });
   assert.equal((await settingsOf({ acme: ["letsencrypt"] }, cluster)).acme!.external, undefined);
 });
+
+Deno.test("only a base domain that the owner has set for visitors makes all URLs public", async () => {
+  const base = (name?: string): SettingValues => name === undefined ? {} : { "cluster-base-url": [name] };
+  const arePublic = async (flag?: string, inForce?: string, suspended?: string) =>
+    (await settingsOf(base(flag), base(inForce), base(suspended))).areUrlsPublic;
+  for (const flag of [undefined, "localhost", "dev.localhost"]) assert.equal(await arePublic(flag), false);
+  assert.equal(await arePublic("example.com"), true);
+  assert.equal(await arePublic("localhost", "apps.test"), true);
+  assert.equal(await arePublic("localhost", undefined, "apps.test"), true);
+});

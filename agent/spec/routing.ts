@@ -34,12 +34,37 @@ import {
   MAX_ROUTE_TEXT_LENGTH,
   MAX_ROUTES,
 } from "./limits.ts";
+import { isWebPort } from "./ports.ts";
 
 /** Returns the ports of a request that the HTTP proxy serves, as a map from host port to container port. */
 export function httpPortsOf(
   { ports, routing }: Pick<VmSpawnRequest, "ports" | "routing">,
 ): VmSpawnRequest["ports"] {
   return routing === undefined ? ports : { [PLAIN_HTTP_PORT]: routing.port, [HTTPS_PORT]: routing.port };
+}
+
+/**
+ * Reports whether a service's host names on an HTTP host port are private while no base URL is set. That is so
+ * for a bare port, which has no host port in the Compose file, of a service without a domain. Docker would open
+ * it on a high port that most firewalls close, whereas the proxy serves it on the shared ports 80 and 443.
+ */
+export function isPrivatePort(
+  hostPort: number,
+  { ownPorts, domains }: { ownPorts: readonly number[]; domains: readonly string[] },
+): boolean {
+  return isWebPort(hostPort) && !ownPorts.includes(hostPort) && domains.length === 0;
+}
+
+/** Returns the container port behind a service's private host names, if it has any; see {@linkcode isPrivatePort}. */
+export function privateUrlPort(template: VmSpawnRequest): number | undefined {
+  const service = { ownPorts: template.ownPorts, domains: allDomainsOf(template) };
+  return Object.entries(httpPortsOf(template)).find(([hostPort]) => isPrivatePort(Number(hostPort), service))
+    ?.[1];
+}
+
+/** Returns a request's domains, including those of its routes. */
+export function allDomainsOf({ domains, routing }: Pick<VmSpawnRequest, "domains" | "routing">): string[] {
+  return [...domains, ...routing?.routes.flatMap(({ domain }) => domain || []) ?? []];
 }
 
 /**

@@ -8,6 +8,7 @@ import { HTTPS_PORT, PLAIN_HTTP_PORT, type PortFailure, type Proxy, type RelayTa
 import { hostPortsOf } from "../proxy/routing/route_groups.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { PublishedMapping } from "../spec/ports.ts";
+import { isPrivatePort } from "../spec/routing.ts";
 
 /** Base delay of the exponential backoff after a host port could not be opened, in milliseconds. */
 export const PORT_RETRY_FIRST_MS = 1_000;
@@ -177,6 +178,7 @@ export function planRoutes(workloads: Iterable<Routable>): OwnRoute[] {
         hostPort,
         ownsPort: spec.replica === undefined && spec.ownPorts.includes(hostPort),
         ...(spec.rules && { isHidden: true }),
+        ...(spec.replica !== undefined && isPrivatePort(hostPort, spec) && { isPrivate: true }),
         ...(isUnhealthy && { isUnhealthy }),
         upstream: { kind: "tcp", hostname: address, port: containerPort },
         isHttp2,

@@ -202,6 +202,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     assert.deepEqual(sites("n2"), {
       baseDomain: "localhost",
       suspendedBaseDomain: "apps.example.org",
+      areUrlsPublic: true,
       hstsSeconds: undefined,
       trustedProxies: "unknown",
     });

@@ -5,6 +5,7 @@ import { encodeFields, type HeaderField, HpackDecoder } from "../../agent/proxy/
 import { loggedFields, PassthroughRouter } from "../../agent/proxy/http2/passthrough_router.ts";
 import { HttpError } from "../../agent/proxy/http_error.ts";
 import { RouteTable } from "../../agent/proxy/routing/route_table.ts";
+import { Clients } from "../../agent/proxy/rules/clients.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 import { damage, pick } from "./damage.ts";
 import { Nghttp2Codec, openNghttp2 } from "./nghttp2.ts";
@@ -41,7 +42,7 @@ const route = {
   ownsPort: true,
   upstream: { kind: "tcp", hostname: "", port: 1 },
 } as const;
-const context = { routes: new RouteTable([route]), isTrustedProxy: () => false };
+const context = { routes: new RouteTable([route]), clients: new Clients([]), isTrustedProxy: () => false };
 
 /**
  * Passes header blocks that nghttp2 has encoded, some of them damaged, to the proxy's decoder. Throws an Error with the block unless

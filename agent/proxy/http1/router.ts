@@ -10,6 +10,7 @@ import { type ChosenRoute, newCookie, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { type Admission, admit } from "../rules/admission.ts";
 import { type HeaderEdits, headerLines } from "../rules/header_rules.ts";
+import { checkPrivateName } from "../rules/private_names.ts";
 import type { Upstream } from "../types.ts";
 
 const NOTHING = new Uint8Array(0);
@@ -122,11 +123,12 @@ export class Http1Router {
       const answer = sites.answer({ scheme: this.#origin.scheme, host: this.#authority, path });
       if (answer) throw answer;
     }
+    const { context, client } = this;
+    checkPrivateName(this.#authority, { context, client, fields: () => fieldsOf(fields) });
     const route = this.current();
     if (route) return this.#stick(route, head, buffer);
-    const { context: { routes }, client: { hostPort } } = this;
-    if (routes.rulesOf(hostPort, this.#authority)) return undefined;
-    throw routes.refusal(hostPort, this.#authority, Date.now());
+    if (context.routes.rulesOf(client.hostPort, this.#authority)) return undefined;
+    throw context.routes.refusal(client.hostPort, this.#authority, Date.now());
   }
 
   #stick(route: ChosenRoute, head: RequestHead, buffer: Uint8Array): ChosenRoute {

@@ -7,18 +7,20 @@ import { type Connection, evict } from "../io/accepting.ts";
 import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
-import { type Authority, parseAuthority } from "../routing/authority.ts";
+import { parseAuthority } from "../routing/authority.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
 import { unavailable, workloadOf } from "../routing/route_table.ts";
 import { Wait } from "../routing/waiting.ts";
+import { isConcealed } from "../rules/private_names.ts";
 import type { Upstream } from "../types.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
 import { Http2Connection } from "./connection.ts";
 import { encodeNumbers, ErrorCode, FrameType, Http2Error } from "./frames.ts";
+import type { HeaderField } from "./hpack.ts";
 import { readOpening } from "./opening.ts";
 import { Http2Passthrough } from "./passthrough.ts";
-import { PassthroughRouter } from "./passthrough_router.ts";
+import { authorityOf, forwardingHeaders, PassthroughRouter } from "./passthrough_router.ts";
 
 /**
  * An HTTP/2 client connection on a port with HTTP/2 workloads. If the first request is for such a workload, the whole connection is
@@ -52,10 +54,10 @@ export class Http2Front implements Connection, Watched {
     const { context: { deadlines, limits } } = this.options;
     deadlines.add(this);
     try {
-      const host = await readOpening(this.conn, this.source, limits);
+      const fields = await readOpening(this.conn, this.source, limits);
       deadlines.remove(this);
       this.#isWaiting = false;
-      if (host !== undefined) this.#connection = await this.#select(host);
+      if (fields !== undefined) this.#connection = await this.#select(fields);
     } catch (error) {
       if (this.#isClosed) return;
       this.#end(error instanceof Http2Error ? error.code : ErrorCode.None);
@@ -99,9 +101,9 @@ export class Http2Front implements Connection, Watched {
     this.#end();
   }
 
-  async #select(host: string): Promise<Http2Connection | Http2Passthrough> {
+  async #select(fields: readonly HeaderField[]): Promise<Http2Connection | Http2Passthrough> {
     const { conn, source, options: { context, client } } = this;
-    const attempt = () => this.#passThrough(parseAuthority(host));
+    const attempt = () => this.#passThrough(fields);
     try {
       const passthrough = await attempt().catch((error) => {
         this.#wait = new Wait(context.waiting, {
@@ -125,11 +127,16 @@ export class Http2Front implements Connection, Watched {
   }
 
   /**
-   * Connects to the workload that serves a host name, in order to pass the client's whole HTTP/2 connection
+   * Connects to the workload of the first request, in order to pass the client's whole HTTP/2 connection
    * through to it. Returns undefined if the workload does not speak HTTP/2. Throws {@linkcode HttpError}.
    */
-  async #passThrough(authority: Authority): Promise<Http2Passthrough | undefined> {
+  async #passThrough(fields: readonly HeaderField[]): Promise<Http2Passthrough | undefined> {
     const { conn, source, options: { context, client } } = this;
+    const authority = parseAuthority(authorityOf(fields));
+    // A load balancer sends the requests of many visitors on one connection, so the error belongs only to this
+    // request, and `routeRequest` responds with it.
+    const arrival = { context, client, fields: () => new Map(forwardingHeaders(fields)) };
+    if (isConcealed(authority, arrival)) return undefined;
     const outage = context.routes.outage(client.hostPort, authority);
     if (outage?.isHttp2) {
       client.slot?.assign(client.address, outage.id);

@@ -13,6 +13,7 @@ import { type ChosenRoute, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { type Admission, admit } from "../rules/admission.ts";
 import { editLines, type HeaderEdits } from "../rules/header_rules.ts";
+import { checkPrivateName } from "../rules/private_names.ts";
 import type { Upstream } from "../types.ts";
 
 /**
@@ -80,6 +81,7 @@ export function routeRequest(
     const answer = context.sites.answer({ scheme, host: authority, path });
     if (answer) throw answer;
   }
+  checkPrivateName(authority, { context, client, fields: () => new Map(headers) });
   const found = routes.lookup(client.hostPort, authority);
   const checked = { context, client, host, authority, path, fields };
   if (found) return routed(request, checked, found);

@@ -18,6 +18,7 @@ import {
   Setting,
 } from "./frames.ts";
 import { type HeaderBlock, HeaderReader } from "./header_reader.ts";
+import type { HeaderField } from "./hpack.ts";
 import { authorityOf } from "./passthrough_router.ts";
 
 /**
@@ -35,7 +36,7 @@ const ACKNOWLEDGEMENT = encodeFrame({
 
 /**
  * Exchanges settings with an HTTP/2 client, and reads the first request head. The exchange is needed because
- * many clients send no request before it. Returns the requested host, an empty string if the client violates
+ * many clients send no request before it. Returns the head's fields, an empty list if the client violates
  * the protocol, or undefined if the client disconnects.
  *
  * Afterwards `source` contains the received data again, so that the data can be passed through: the preface,
@@ -45,7 +46,7 @@ export async function readOpening(
   conn: WriteHalf,
   source: Source,
   limits: Pick<ProxyLimits, "maxStreams" | "maxHeadBytes" | "maxHeaders">,
-): Promise<string | undefined> {
+): Promise<readonly HeaderField[] | undefined> {
   await writeAll(conn, encodeSettings([[Setting.MaxConcurrentStreams, limits.maxStreams]]));
   source.start += PREFACE.length;
   const headers = new HeaderReader(limits);
@@ -54,6 +55,7 @@ export async function readOpening(
   let bytes = 0;
   let isAcknowledged = false;
   let host: string | undefined;
+  let fields: readonly HeaderField[] = [];
   while (host !== "" && (host === undefined || !isAcknowledged)) {
     const { buffer, start } = source;
     const frame = readFrame(buffer, start, source.end);
@@ -83,12 +85,15 @@ export async function readOpening(
       others.push(buffer.slice(start, source.start));
       const block = isRequested ? undefined : blockOf(headers, frame);
       if (block === "malformed") host = "";
-      else if (block) host = authorityOf(block.fields ?? []);
+      else if (block) {
+        fields = block.fields ?? [];
+        host = authorityOf(fields);
+      }
     }
   }
   const merged = { type: FrameType.Settings, flags: 0, stream: 0, payload: joinBytes(settings) };
   source.unread(joinBytes([PREFACE, ...(settings.length > 0 ? [encodeFrame(merged)] : []), ...others]));
-  return host;
+  return host === "" ? [] : fields;
 }
 
 /**

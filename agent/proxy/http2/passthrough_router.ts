@@ -8,6 +8,7 @@ import { isForwarding, requestOrigin } from "./head.ts";
 import { HttpError } from "../http_error.ts";
 import { candidates } from "../routing/route_table.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
+import { checkPrivateName } from "../rules/private_names.ts";
 import type { Upstream } from "../types.ts";
 import { keyOf } from "../upstream/pool.ts";
 import type { HeaderField } from "./hpack.ts";
@@ -21,7 +22,7 @@ const DROPPED = new Set([
 const NO_HEADERS = new Headers();
 
 export interface PassthroughRouterOptions {
-  context: Pick<WorkerContext, "routes" | "isTrustedProxy" | "areProxiesUnknown">;
+  context: Pick<WorkerContext, "routes" | "clients" | "isTrustedProxy" | "areProxiesUnknown">;
   client: ClientInfo;
   /** The route that the first request on this HTTP/2 connection has selected. */
   route: Pick<ChosenRoute, "id" | "replica">;
@@ -43,8 +44,9 @@ export class PassthroughRouter implements RequestRouter {
     const host = authorityOf(fields);
     const authority = parseAuthority(host);
     if (!fields.every(isWellFormed)) throw new HttpError(400, "malformed header field");
+    const { context, client } = this.options;
+    checkPrivateName(authority, { context, client, fields: () => new Map(forwardingHeaders(fields)) });
     if (!this.#isHere(authority)) return undefined;
-    const { mayBeProxy } = this.options.client;
     const isPseudo = ([name]: HeaderField) => name.startsWith(":");
     return [
       ...fields.filter((field) => isPseudo(field) && field[0] !== ":authority" && field[0] !== ":scheme"),
@@ -53,7 +55,7 @@ export class PassthroughRouter implements RequestRouter {
       [":scheme", "http"],
       [":authority", host],
       ...fields.filter((field) => !isPseudo(field) && !DROPPED.has(field[0]) && !isForwarding(field[0])),
-      ...(mayBeProxy ? this.#forwardingOf(host, fields) : this.#directForwarding(host)),
+      ...(client.mayBeProxy ? this.#forwardingOf(host, fields) : this.#directForwarding(host)),
     ];
   }
 
@@ -85,10 +87,7 @@ export class PassthroughRouter implements RequestRouter {
   }
 
   #forwardingOf(host: string, fields: readonly HeaderField[]): HeaderField[] {
-    const given = fields.filter(([name]) => isForwarding(name));
-    const headers = given.length === 0
-      ? NO_HEADERS
-      : new Headers(given.map(([name, value]) => [name, value]));
+    const headers = forwardingHeaders(fields);
     return forwardingFields(requestOrigin(headers, host, this.options), host).trimEnd().split("\r\n")
       .map((line) => {
         const colon = line.indexOf(":");
@@ -104,13 +103,8 @@ export function loggedFields(
 ): LoggedRequest {
   const valueOf = (wanted: string) => fields.find(([name]) => name === wanted)?.[1] ?? "";
   const host = authorityOf(fields);
-  const forwarding = new Headers(
-    fields.filter((field) => isForwarding(field[0]) && isWellFormed(field)).map((
-      [name, value],
-    ) => [name, value]),
-  );
   return {
-    clientAddress: requestOrigin(forwarding, host, options).clientAddress,
+    clientAddress: requestOrigin(forwardingHeaders(fields), host, options).clientAddress,
     host,
     method: valueOf(":method"),
     target: valueOf(":path"),
@@ -118,6 +112,12 @@ export function loggedFields(
     referer: valueOf("referer"),
     userAgent: valueOf("user-agent"),
   };
+}
+
+/** Returns the well-formed fields of a request that identify its client. */
+export function forwardingHeaders(fields: readonly HeaderField[]): Headers {
+  const given = fields.filter((field) => isForwarding(field[0]) && isWellFormed(field));
+  return given.length === 0 ? NO_HEADERS : new Headers(given.map(([name, value]) => [name, value]));
 }
 
 /** Returns the requested host (RFC 9113 §8.3.1); an empty string if there is none. */

@@ -163,7 +163,7 @@ function hostOfDomain(claims: readonly (Claim & { rule: PathRule })[]): Host {
 function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
   let rules: HostRules<Target> | undefined;
   for (const rule of service.rules ?? []) {
-    if (rule.domain === "") (rules ??= new HostRules()).add(rule, service);
+    if (rule.domain === "") (rules ??= new HostRules(service.isPrivate)).add(rule, service);
   }
   return rules;
 }

@@ -28,6 +28,7 @@ export class ReplicaSet implements Destination {
   readonly createdAtMs?: number;
   readonly hostPort: number;
   readonly ownsPort?: boolean;
+  readonly isPrivate?: boolean;
   readonly isSticky: boolean;
   readonly stickyCookie?: StickyCookie;
   readonly isHttp2?: boolean;
@@ -50,6 +51,7 @@ export class ReplicaSet implements Destination {
     this.createdAtMs = createdAtMs;
     this.hostPort = hostPort;
     this.ownsPort = ownsPort;
+    this.isPrivate = service.isPrivate;
     this.isSticky = isSticky;
     this.stickyCookie = service.rules?.find(({ stickyCookie }) => stickyCookie)?.stickyCookie;
     this.isStandby = service.isStandby ?? false;

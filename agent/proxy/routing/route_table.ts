@@ -62,6 +62,7 @@ export class RouteTable {
   /** The cluster's base domain; see `SiteSettings`. */
   baseDomain?: string;
   suspendedBaseDomain?: string;
+  areUrlsPublic?: boolean;
 
   /** Creates a table with a single route group. */
   constructor(routes: readonly Route[], { baseDomain, balancer, ...group }: RouteTableOptions = {}) {
@@ -134,6 +135,11 @@ export class RouteTable {
     return found instanceof HostRules ? found : undefined;
   }
 
+  /** Reports whether a host name answers only clients on a node or in a private network. */
+  isPrivate(hostPort: number, authority: Authority): boolean {
+    return !this.areUrlsPublic && this.#find(hostPort, authority)?.isPrivate === true;
+  }
+
   /** Returns the route to the workload with this id; undefined if there is none on the host port or the workload is down. */
   byId(hostPort: number, id: string): Route | undefined {
     const found = this.#workload(hostPort, id);
@@ -171,11 +177,15 @@ export class RouteTable {
    * `nowMs` is the time since the epoch.
    */
   refusal(hostPort: number, authority: Authority, nowMs: number): HttpError {
-    const { hostname, label } = authority;
+    const { hostname } = authority;
     const found = this.#find(hostPort, authority);
     if (found instanceof HostRules) return new HttpError(421, `"${hostname}" needs a connection of its own`);
     const outage = outageOf(found);
-    if (outage !== undefined) return unavailable(hostname, outage, nowMs);
+    return outage === undefined ? this.unknownName(authority) : unavailable(hostname, outage, nowMs);
+  }
+
+  /** Returns the HTTP error for a host name that nothing answers to: 404, or 421 if it is outside this cluster. */
+  unknownName({ hostname, label }: Authority): HttpError {
     const baseDomain = this.baseDomain;
     if (
       baseDomain === undefined || hostname === baseDomain || hostname.endsWith(`.${baseDomain}`) ||

@@ -1,5 +1,6 @@
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
+import { isPrivateAddress } from "../../../runtime/network/private_address.ts";
 import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } from "../routing/forwarded.ts";
 import type { ClusterAddresses, SiteSettings } from "../types.ts";
 
@@ -102,6 +103,17 @@ export class Clients {
       ...reported(this.#isTrusted),
       ...isLocal || this.#isProxy(peer.address) ? reported(this.#isProxy) : [direct],
     ];
+  }
+
+  /**
+   * Reports whether a request certainly comes from a node or a private network. The parameters are those of
+   * {@linkcode of}.
+   */
+  isPrivate(...request: Parameters<Clients["of"]>): boolean {
+    return this.of(...request).every(({ address }) => {
+      const plain = canonical(address.split("%")[0]);
+      return plain !== "" && (this.#own.has(plain) || this.#subnets.has(plain) || isPrivateAddress(plain));
+    });
   }
 
   #at(address: string): PossibleClient {

@@ -63,3 +63,39 @@ Deno.test("a list contains a subnet only as a whole", () => {
   assert(["0.0.0.0/0", POOL, "10.48.2.0/24"].every(contains));
   assert(!["10.48.2.0/25", "10.48.2.0", "10.48.3.0/24", "::/0"].some(contains));
 });
+
+Deno.test("a client is private only if all that it might be is a node or in a private network", () => {
+  const isPrivate = (
+    address: string,
+    fields: Record<string, string> = {},
+    trusted: string[] | "unknown" = [BALANCER, "192.0.2.1"],
+  ) =>
+    new Clients(trusted, { ...CLUSTER, own: ["192.0.2.9"] }).isPrivate(new Map(Object.entries(fields)), {
+      address,
+      hostPort: 80,
+    });
+  const inside = [
+    "127.0.0.1",
+    "::1",
+    "192.168.1.2",
+    "100.64.0.1",
+    "fd00::1",
+    "fe80::1%eth0",
+    WORKLOAD,
+    "192.0.2.9",
+    "2001:db8::2",
+  ];
+  const outside = [
+    OFFICE,
+    `::ffff:${OFFICE}`,
+    "::ffff:c633:6407",
+    "2001:db8::3",
+    "192.88.99.104",
+    "192.0.2.1",
+  ];
+  assert.deepEqual([...inside, ...outside].filter((address) => isPrivate(address)), inside);
+  assert.equal(isPrivate(BALANCER, { "x-forwarded-for": `${OTHER}, ${OFFICE}` }), false);
+  assert.equal(isPrivate(BALANCER, { "x-forwarded-for": "10.1.1.1", "forwarded": `for=${OFFICE}` }), false);
+  assert.equal(isPrivate("192.0.2.1", { "x-forwarded-for": "10.1.1.1" }), true);
+  assert.equal(isPrivate(BALANCER, { "x-forwarded-for": "10.1.1.1" }, "unknown"), false);
+});

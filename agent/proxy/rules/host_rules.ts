@@ -41,6 +41,9 @@ export class HostRules<Target> {
   readonly #rules: BoundRule<Target>[] = [];
   #hasProtections = false;
 
+  /** For `isPrivate`, see `Destination.isPrivate`. */
+  constructor(readonly isPrivate: boolean = false) {}
+
   /** Adds a rule. If several rules have the same path, the first rule added wins. */
   add(rule: PathRule, target: Target): void {
     let allows: BoundRule<Target>["allows"] | undefined;

@@ -270,10 +270,11 @@ export class ProxyWorker {
   }
 
   setSiteSettings(
-    { baseDomain, suspendedBaseDomain, hstsSeconds, trustedProxies: trusted = [] }: SiteSettings,
+    { baseDomain, suspendedBaseDomain, areUrlsPublic, hstsSeconds, trustedProxies: trusted = [] }:
+      SiteSettings,
   ): void {
     const context = this.#context;
-    Object.assign(context.routes, { baseDomain, suspendedBaseDomain });
+    Object.assign(context.routes, { baseDomain, suspendedBaseDomain, areUrlsPublic });
     context.sites.hstsSeconds = hstsSeconds;
     context.areProxiesUnknown = trusted === "unknown";
     context.isTrustedProxy = trustedProxies(trusted === "unknown" ? [] : trusted);

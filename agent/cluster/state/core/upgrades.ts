@@ -6,6 +6,8 @@ import { TAG } from "./tags.ts";
 export const SPARE_LEVEL = 2;
 /** The feature level from which a node keeps named volumes when it removes a workload with its volumes. */
 export const KEEPS_NAMED_VOLUMES_LEVEL = 2;
+/** The feature level from which a node keeps the URLs of bare ports private. */
+export const PRIVATE_URLS_LEVEL = 2;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

@@ -6,9 +6,11 @@ import type {
   Route,
   RouteChanges,
   RouteGroup,
+  Service,
   Upstream,
 } from "../../../proxy/mod.ts";
 import { UNGROUPED } from "../../../proxy/routing/route_groups.ts";
+import { isPrivatePort } from "../../../spec/routing.ts";
 import type { ClusterCore } from "../core/cluster_core.ts";
 import {
   applicationOf,
@@ -105,7 +107,7 @@ export class ClusterRoutes {
         return protections === undefined ? route : { ...route, protections };
       }),
       outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
-      services,
+      services: services.map(withPrivacy),
     };
   }
 
@@ -209,6 +211,13 @@ export class ClusterRoutes {
   }
 }
 
+/** Marks a service's route if it serves a bare port; see {@linkcode isPrivatePort}. */
+function withPrivacy(service: Service): Service {
+  const { hostPort, ownsPort, domains = [] } = service;
+  const isPrivate = isPrivatePort(hostPort, { ownPorts: ownsPort ? [hostPort] : [], domains });
+  return isPrivate ? { ...service, isPrivate } : service;
+}
+
 /**
  * Returns "temporarily unavailable" entries for the local workloads that have just stopped serving, but that
  * the cluster's planned routes still lead to. These entries keep the proxy's ports open until the planned
@@ -217,7 +226,7 @@ export class ClusterRoutes {
 function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[]): Outage[] {
   const routed = new Set(routes.map(key));
   return planned.filter((route) => route.target.kind === "local" && !routed.has(key(route))).map((
-    { id, aliases, domains, createdAtMs, hostPort, ownsPort, isHidden },
+    { id, aliases, domains, createdAtMs, hostPort, ownsPort, isHidden, isPrivate },
   ) => ({
     id,
     aliases,
@@ -226,6 +235,7 @@ function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[
     hostPort,
     ownsPort,
     isHidden,
+    isPrivate,
     reason: "does not run",
     isSwitching: true,
   }));

@@ -2,7 +2,7 @@ import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../../spec/ports.ts";
-import { httpPortsOf } from "../../../../spec/routing.ts";
+import { httpPortsOf, isPrivatePort } from "../../../../spec/routing.ts";
 import type { ServedPort } from "../../routing/route_set.ts";
 import {
   type Instance,
@@ -43,6 +43,8 @@ export interface PlannedDestination {
    * rules.
    */
   isHidden?: boolean;
+  /** Set for a replica's bare port; see {@linkcode isPrivatePort}. */
+  isPrivate?: boolean;
 }
 
 /** Route for requests to a workload: the nodes that serve it, and its proxy settings. */
@@ -501,11 +503,11 @@ function destinations(
 ): PlannedDestination[] {
   const { name, ownPorts, replica, routing } = request;
   const aliases = name === "" ? [] : [name];
-  const domains = replica === undefined ? publishedDomains(request) : [];
+  const domains = publishedDomains(request);
   const common = {
     id,
     aliases,
-    domains,
+    domains: replica === undefined ? domains : [],
     createdAtMs: Number(createdAtMs),
     ...(routing && { isHidden: true }),
   };
@@ -514,6 +516,7 @@ function destinations(
       ...common,
       hostPort,
       ownsPort: replica === undefined && ownPorts.includes(hostPort),
+      ...(replica !== undefined && isPrivatePort(hostPort, { ownPorts, domains }) && { isPrivate: true }),
     }));
 }
 
