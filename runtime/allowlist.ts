@@ -1,5 +1,6 @@
 import { posix } from "node:path";
 import { ignoreMissing, writeAtomically } from "./lib/files.ts";
+import { commandLine } from "./lib/wording/command_line.ts";
 import { isWithin } from "./volumes/names.ts";
 import { fileIdOf, type WritablePath, WriteHistory } from "./write_history.ts";
 
@@ -289,10 +290,7 @@ export function notAllowed(...entries: string[]): string {
  * from a Compose file and root will paste the command.
  */
 export function allowCommand(...entries: string[]): string {
-  const words = entries.map((each) =>
-    /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
-  );
-  return `sudo hypercore node allow ${words.join(" ")}`;
+  return commandLine`sudo hypercore node allow ${entries}`;
 }
 
 /** Like {@linkcode Allowlist.refused}, for a given list of entries. */

@@ -2,6 +2,7 @@ import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster
 import { DOCKER_SOCKET, entryFor } from "../../runtime/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { ownerByName } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
@@ -99,7 +100,7 @@ class TokenScope implements Scope {
     const rule =
       `"${application}" and its networks and volumes cannot be entered or changed, because root has ` +
       "granted it Docker's socket; use a token without a scope, or move the service with the socket to its own " +
-      `project and run "hypercore node disallow ${entryFor(application, DOCKER_SOCKET)}"`;
+      `project and run "${commandLine`hypercore node disallow ${entryFor(application, DOCKER_SOCKET)}`}"`;
     throw denied(action, name, rule);
   }
 
@@ -217,7 +218,7 @@ function only(what: string, granted: readonly string[], flag: string): string {
   const rule = granted.length === 0
     ? `no ${what} can be used`
     : `${what} are limited to ${granted.join(", ")}`;
-  return `${rule}; see "hypercore token create ${flag}"`;
+  return `${rule}; see "${commandLine`hypercore token create ${flag}`}"`;
 }
 
 /**

@@ -3,7 +3,7 @@
  * docs/development/rules.md.
  */
 
-import { shellWord } from "../../runtime/lib/text.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 
 /**
  * The advice before deleting a node's data directory. Without this step, the node's managed directories would
@@ -13,11 +13,10 @@ export const RELEASE_DIRECTORIES =
   'run "hypercore agent --release-folders", which unmounts the managed directories and deletes no data';
 
 /**
- * Returns the advice to declare nodes lost, as a phrase that begins with "run". `names` are the command's
- * arguments.
+ * Returns the advice to declare a node lost, as a phrase that begins with "run".
  */
-export function adviseNodeLost(names = "NODE"): string {
-  return `run "hypercore node lost ${names}", which discards all data that no other node or backup has`;
+export function adviseNodeLost(name = "NODE"): string {
+  return `run "${commandLine`hypercore node lost ${name}`}", which discards all data that no other node or backup has`;
 }
 
 /**
@@ -25,7 +24,7 @@ export function adviseNodeLost(names = "NODE"): string {
  * begins with "run".
  */
 export function adviseSnapshots(volume: string): string {
-  return `run "hypercore volume set ${volume} --snapshots", which makes it a disk image and restarts its workloads`;
+  return `run "${commandLine`hypercore volume set ${volume} --snapshots`}", which makes it a disk image and restarts its workloads`;
 }
 
 /**
@@ -42,5 +41,5 @@ export function adviseEndOfHome(node: string): string {
  */
 export function checkoutCommand(application: string, home: { folder: string } | undefined): string {
   const path = home?.folder ?? "DIR";
-  return `"hypercore checkout ${application} ${/^[\w./-]+$/.test(path) ? path : shellWord(path)}"`;
+  return `"${commandLine`hypercore checkout ${application} ${path}`}"`;
 }

@@ -19,6 +19,7 @@ import { API_CERT_FILE, pinOf } from "../../agent/api/tls/key_pin.ts";
 import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { TlsRequiredError } from "./http2_exchange.ts";
@@ -238,10 +239,10 @@ function callReason(error: ConnectError, api: Api): string {
     return `the connection to ${api.address} broke: ${text}`;
   }
   if (error.cause instanceof TlsRequiredError) {
-    return `${api.address} accepts only TLS: use sudo, or --api https://${api.address} and --token`;
+    return `${api.address} accepts only TLS: use sudo, or ${commandLine`--api https://${api.address}`} and --token`;
   }
   if (/wrong version number/i.test(text)) {
-    return `${api.address} does not use TLS; --api http://${api.address} sends the token unencrypted`;
+    return `${api.address} does not use TLS; ${commandLine`--api http://${api.address}`} sends the token unencrypted`;
   }
   if (/self-signed certificate|unable to verify/i.test(text)) {
     return `the certificate of ${api.address} is not trusted; give --api-pin, which "hypercore node info" prints there, ` +

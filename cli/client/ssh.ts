@@ -1,3 +1,4 @@
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { printable } from "../output/mod.ts";
 import type { SshDestination } from "../parse/ssh_destination.ts";
 
@@ -20,13 +21,8 @@ export function sshArgs({ login, port }: SshDestination, script: string): string
   return [
     ...["-a", "-x", ...SETTINGS.flatMap((setting) => ["-o", setting])],
     ...port === undefined ? [] : ["-p", String(port)],
-    ...["--", login, `sh -c ${shellWord(script)}`],
+    ...["--", login, commandLine`sh -c ${script}`],
   ];
-}
-
-/** Quotes a text, so that `sh` takes it as one word. */
-export function shellWord(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
 }
 
 /** Returns a script that runs a command as root. With `mayAsk`, sudo can ask for a password, which needs a terminal. */

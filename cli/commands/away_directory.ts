@@ -5,6 +5,7 @@
  */
 
 import { resolve } from "node:path";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../client/mod.ts";
 import { enteredDirectory } from "../compose/managed_directories.ts";
 import type { ComposeInput } from "../compose/types.ts";
@@ -48,6 +49,6 @@ export async function requireFilesHere(
     : `it is no longer the project directory of "${application}"${
       home ? `, whose home node is ${home.node}` : ""
     }; ` +
-      `"hypercore checkout ${application} ${path}" moves the project back here, and "hypercore volume remove ${path}" deletes only this unused path`;
+      `"${commandLine`hypercore checkout ${application} ${path}`}" moves the project back here, and "${commandLine`hypercore volume remove ${path}`}" deletes only this unused path`;
   throw new CommandError(`${action}: ${printable(reason, Infinity)}`);
 }

@@ -1,5 +1,5 @@
 import type { Command, CommandUnknownOpts } from "@commander-js/extra-typings";
-import { shellWord } from "../../runtime/lib/text.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { currentSpelling } from "./spellings.ts";
 
 /** Shells with a completion script. */
@@ -85,15 +85,15 @@ function kindOf(argument = ""): string | undefined {
 function bash(entries: readonly Entry[]): string {
   const cases = entries.map((entry) => {
     const commands = entry.commands.map(({ name }) => name).join(" ");
-    const flags = entry.flags.map(({ name }) => name).join(" ");
+    const flags = [...entry.flags.map(({ name }) => name), "--help"].join(" ");
     const values = entry.flags.filter(({ takesValue }) => takesValue).map(({ name, kind = "" }) =>
       `${name}=${kind}`
-    );
-    return `    ${shellWord(entry.path)}) kind=${entry.kind ?? ""} verbs=${shellWord(commands)} flags=${
-      shellWord(`${flags} --help`)
-    }\n      values=${shellWord(values.join(" "))} ;;`;
+    ).join(" ");
+    return commandLine`    ${entry.path}) kind=${
+      entry.kind ?? ""
+    } verbs=${commands} flags=${flags}\n      values=${values} ;;`;
   });
-  const paths = entries.filter(({ path }) => path !== "").map(({ path }) => shellWord(path)).join(" | ");
+  const paths = entries.filter(({ path }) => path !== "").map(({ path }) => commandLine`${path}`).join(" | ");
   return `_hypercore() {
   local line=\${COMP_LINE:0:$COMP_POINT} called= word kind= verbs= flags= values= choices=
   local current=\${line##*[[:space:]]} previous=\${COMP_WORDS[COMP_CWORD-1]}
@@ -132,16 +132,16 @@ function fish(entries: readonly Entry[]): string {
       ? "__fish_use_subcommand"
       : path.split(" ").map((word) => `__fish_seen_subcommand_from ${word}`).join("; and ") +
         (names === "" ? "" : `; and not __fish_seen_subcommand_from ${names}`);
-    if (kind !== undefined) lines.push(`complete -c hypercore -n ${shellWord(condition)}${fishValues(kind)}`);
+    if (kind !== undefined) {
+      lines.push(commandLine`complete -c hypercore -n ${condition} ${fishValues(kind)}`);
+    }
     for (const { name, description } of commands) {
-      lines.push(`complete -c hypercore -n ${shellWord(condition)} -a ${name} -d ${shellWord(description)}`);
+      lines.push(commandLine`complete -c hypercore -n ${condition} -a ${name} -d ${description}`);
     }
     for (const { name, description, takesValue, kind } of flags) {
-      const value = takesValue ? `${kind === "files" ? " -r" : " -x"}${fishValues(kind)}` : "";
+      const value = takesValue ? [kind === "files" ? "-r" : "-x", ...fishValues(kind)] : [];
       lines.push(
-        `complete -c hypercore -n ${shellWord(condition)} -l ${name.slice(2)}${value} -d ${
-          shellWord(description)
-        }`,
+        commandLine`complete -c hypercore -n ${condition} -l ${name.slice(2)} ${value} -d ${description}`,
       );
     }
   }
@@ -152,7 +152,7 @@ function fish(entries: readonly Entry[]): string {
  * Returns the flags of fish's `complete` command for an argument: `-a` proposes names, `-F` proposes files. Empty if the argument
  * has no completion.
  */
-function fishValues(kind: string | undefined): string {
-  if (kind === undefined) return "";
-  return kind === "files" ? " -F" : ` -a ${shellWord(`(hypercore names ${kind} 2>/dev/null)`)}`;
+function fishValues(kind: string | undefined): string[] {
+  if (kind === undefined) return [];
+  return kind === "files" ? ["-F"] : ["-a", commandLine`(hypercore names ${kind} 2>/dev/null)`];
 }

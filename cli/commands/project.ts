@@ -8,6 +8,7 @@ import { resolve } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type NameUses, usesOfName } from "../../agent/scheduling/forwarding/name_uses.ts";
 import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { type Api, connectApi } from "../client/mod.ts";
 import { defaultFiles } from "../compose/model/default_files.ts";
 import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
@@ -201,6 +202,6 @@ async function requireOwn(
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
     `the Compose files in this directory define the application "${name}", which you have not deployed from here; ` +
-      `"hypercore -p ${name} COMMAND" selects it`,
+      `"${commandLine`hypercore -p ${name} COMMAND`}" selects it`,
   );
 }

@@ -3,6 +3,7 @@ import {
   type Incident,
   type ListIncidentsResponse,
 } from "../../proto/gen/hypercore/v1/history_pb.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import type { Api } from "../client/mod.ts";
 import { formatAge, formatLines, formatTime } from "./mod.ts";
 
@@ -25,7 +26,7 @@ export function incidentsText(
 ): string {
   if (incidents.length === 0) return `No incidents since ${timeText(recordedSinceMs)} UTC.\n`;
   const head = truncated
-    ? `The last ${incidents.length} incidents (for earlier ones: hypercore events --since 30d ${name}):`
+    ? `The last ${incidents.length} incidents (for earlier ones: ${commandLine`hypercore events --since 30d ${name}`}):`
     : "Incidents:";
   return formatLines([
     head,

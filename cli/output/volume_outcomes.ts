@@ -1,4 +1,5 @@
 import type { VolumeOutcome } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { printable } from "./mod.ts";
 
 /**
@@ -36,5 +37,5 @@ function lineOf(volume: VolumeOutcome, all: readonly VolumeOutcome[]): string {
 
 function removeCommand({ name, node }: VolumeOutcome, all: readonly VolumeOutcome[]): string {
   const isAmbiguous = all.some((other) => other.name === name && other.node !== node);
-  return `hypercore volume remove ${name}${isAmbiguous ? ` --node ${node}` : ""}`;
+  return commandLine`hypercore volume remove ${name} ${isAmbiguous ? ["--node", node] : []}`;
 }

@@ -11,7 +11,7 @@ import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/r
 import { anyMessage } from "../containerd/any.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
-import { shellWord } from "../lib/text.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import { cgroupMode } from "../oci/cgroup.ts";
 import {
   checkOptions,
@@ -188,7 +188,7 @@ export class RuntimeCatalog {
     const wrapper = `${this.#options.dir}/${stem}`;
     await this.#write(
       wrapper,
-      `#!/bin/sh\nexec ${shellWord(runsc)} --platform=${plan.platform} --network=${plan.network} "$@"\n`,
+      commandLine`#!/bin/sh\nexec ${runsc} --platform=${plan.platform} --network=${plan.network} "$@"\n`,
     );
     return { name: RUNC_SHIM, options: this.#runcOptions(wrapper), hasUserNamespaces: false };
   }
@@ -252,11 +252,10 @@ export class RuntimeCatalog {
  * values.
  */
 function hybridCrun(crun: string): string {
-  const program = shellWord(crun);
   const unmounted = `umount -l ${UNIFIED_CGROUPS} && exec "$0" "$@"`;
-  return `#!/bin/sh
-[ $# = 8 ] && [ "$7" = start ] && exec ${program} "$@"
-exec unshare --mount --propagation slave -- sh -c '${unmounted}' ${program} "$@"
+  return commandLine`#!/bin/sh
+[ $# = 8 ] && [ "$7" = start ] && exec ${crun} "$@"
+exec unshare --mount --propagation slave -- sh -c ${unmounted} ${crun} "$@"
 `;
 }
 

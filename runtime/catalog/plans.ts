@@ -1,4 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../vm/selection.ts";
 
 /** A requirement of a runtime. */
@@ -47,7 +48,10 @@ export function hasOwnKernel(name: string): boolean {
 export function planRuntime(selection: RuntimeSelection): RuntimePlan {
   const name = selection.name || DEFAULT_RUNTIME;
   if (VM_PROVIDERS.some((provider) => provider === name)) {
-    throw invalidRuntime(name, `it is a provider of the runtime ${VM_RUNTIME}; use --provider ${name}`);
+    throw invalidRuntime(
+      name,
+      `it is a provider of the runtime ${VM_RUNTIME}; use ${commandLine`--provider ${name}`}`,
+    );
   }
   if (name !== DEFAULT_RUNTIME) return other(selection);
   checkOptions(selection, []);

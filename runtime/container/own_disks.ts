@@ -15,6 +15,7 @@ import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 
 /**
@@ -262,7 +263,7 @@ async function mount(image: string, dir: string): Promise<void> {
       "failed",
       `${
         reasonOf(error)
-      }; --disk needs loop devices and ext4, and \`e2fsck ${image}\` repairs a damaged disk`,
+      }; --disk needs loop devices and ext4, and \`${commandLine`e2fsck ${image}`}\` repairs a damaged disk`,
       { cause: error },
     );
   }

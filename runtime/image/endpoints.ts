@@ -1,6 +1,7 @@
 import { lookup } from "node:dns/promises";
 import { RuntimeError } from "../lib/errors.ts";
 import { isLoopback } from "../lib/hosts.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import { isPrivateAddress } from "../network/private_address.ts";
 import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
@@ -125,7 +126,7 @@ export async function requirePublicTarget(
   throw new RuntimeError(
     "precondition",
     `Cannot reach registry "${from.host}": it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
-      `--insecure-registry ${to.host} allows that`,
+      `${commandLine`--insecure-registry ${to.host}`} allows that`,
   );
 }
 

@@ -1,6 +1,6 @@
 import { RuntimeError } from "../lib/errors.ts";
 import { findProgram } from "../lib/programs.ts";
-import { shellWord } from "../lib/text.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import type { LogLimits } from "./log_window.ts";
 
 /**
@@ -76,5 +76,5 @@ export function requireLogWriter(): void {
  */
 function copyScript(logPath: string, tty: boolean): string {
   const descriptors = tty ? "3" : "3 4";
-  return `trap '' TERM; exec perl -e ${shellWord(COPY_STREAMS)} ${descriptors} 5>&- >>${shellWord(logPath)}`;
+  return `trap '' TERM; ${commandLine`exec perl -e ${COPY_STREAMS}`} ${descriptors} 5>&- ${commandLine`>>${logPath}`}`;
 }

@@ -1,6 +1,7 @@
 import { helperEnvironment } from "../lib/command.ts";
 import { findProgram } from "../lib/programs.ts";
 import { reasonOf } from "../lib/errors.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import { DAEMON_PROGRAM } from "./daemon.ts";
 
 /** The range of TCP ports that firewalls must open for mirrors. */
@@ -32,14 +33,16 @@ export async function missingForCopies(
 ): Promise<string | undefined> {
   for (const [program, name] of Object.entries(PROGRAMS)) {
     if (findProgram(program, dirs) === undefined) {
-      return `${program} is missing (Debian: apt-get install ${name})`;
+      return `${program} is missing (Debian: ${commandLine`apt-get install ${name}`})`;
     }
   }
   for (const [device, module] of Object.entries(DEVICES)) {
     try {
       (await Deno.open(device, { read: true, write: true })).close();
     } catch (error) {
-      return `${device} is unusable (${reasonOf(error).split(" (")[0]}); try \`modprobe ${module}\``;
+      return `${device} is unusable (${
+        reasonOf(error).split(" (")[0]
+      }); try \`${commandLine`modprobe ${module}`}\``;
     }
   }
 }

@@ -16,7 +16,7 @@ import type { ProcessSpec } from "../io/process_spec.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
-import { shellWord } from "../lib/text.ts";
+import { commandLine } from "../lib/wording/command_line.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { CONTROL_TAP, TAP_USER } from "../network/taps.ts";
 import { openFilesLimit, type RuntimeSpec, type SpecMount } from "../oci/spec.ts";
@@ -390,7 +390,7 @@ export class VirtualMachines {
         `docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
         `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
         `resolv_conf=${sharedPath(resolvConf)}\n` +
-        `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
+        commandLine`vmm=(${vmm})\nvirtiofsd=(${files})\n`,
     );
     state.create("main.json", specJson(guestSpec(spec, { isPrivileged })));
     for (const name of ["main.start", "usage", "console", "kill"]) state.create(name);

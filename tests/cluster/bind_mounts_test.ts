@@ -189,7 +189,7 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
     await cli("stop db");
     const table = parseMountTable(`2 1 8:17 / ${dir}/shop/db rw - ext4 /dev/sdb1 rw`);
     await new SourceDisks(home.dataDir).observe([`${dir}/shop/db`], table);
-    assert.match(await cli("start db", { code: 1 }), /on n1: hypercore node forget-disk '~\/shop\/db'/);
+    assert.match(await cli("start db", { code: 1 }), /on n1: hypercore node forget-disk ~\/shop\/db/);
     assert.match(await cli("node forget-disk db"), /no longer wait for a file system at ~\/shop\/db\./);
     await cli("start db");
     assert.match(await cli("node forget-disk db", { code: 1 }), /waits for no unmounted file system/);

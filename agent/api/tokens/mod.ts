@@ -15,6 +15,7 @@ import {
   TokenService,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -63,7 +64,7 @@ export function openTokens(records: RecordStore): Tokens {
       "api-token": ({ name, value }) => {
         const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
-        return { detail, remedy: `hypercore token remove ${name}, and token create` };
+        return { detail, remedy: `${commandLine`hypercore token remove ${name}`}, and token create` };
       },
       "certificate/api-key": () => ({ remedy: "hypercore token replace-key" }),
     },

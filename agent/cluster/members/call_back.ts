@@ -11,6 +11,7 @@ import { isIP } from "node:net";
 import { type CallBack, CallBack_Purpose as Purpose } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { EXPORT_PORTS, MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { HostPort } from "../../config.ts";
@@ -138,10 +139,10 @@ export class CallBackPorts implements Disposable {
     }`;
     if (seenHost !== host && isIP(seenHost) !== 0 && !own.includes(seenHost)) {
       return `${fault}; it sees this machine as ${seenHost}, as behind NAT: ` +
-        `pass --advertise-addr ${seenHost}, and let that address forward ${them} to this machine`;
+        `pass ${commandLine`--advertise-addr ${seenHost}`}, and let that address forward ${them} to this machine`;
     }
     if (!own.includes(host)) {
-      const other = own.includes(seenHost) ? `, or pass --advertise-addr ${seenHost}` : "";
+      const other = own.includes(seenHost) ? `, or pass ${commandLine`--advertise-addr ${seenHost}`}` : "";
       return `${fault}; let that address forward ${them} to this machine, and open ${them} in all firewalls${other}`;
     }
     return `${fault}; open ${them} in the firewalls of this machine and its provider, ` +

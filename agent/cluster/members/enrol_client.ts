@@ -16,6 +16,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { HostPort } from "../../config.ts";
 import {
   exportedBinding,
@@ -143,9 +144,9 @@ export async function requestEnrolment(address: HostPort, options: EnrolOptions)
       if (!(error instanceof ConnectError)) throw error;
       throw new JoinNetworkError(
         `the member announces the address ${first}, which this machine cannot reach (${error.message}); ` +
-          `connect this machine to that network, or start the member with --advertise-addr ${
+          `connect this machine to that network, or start the member with ${commandLine`--advertise-addr ${
             formatHostPort(address)
-          }`,
+          }`}`,
         { cause: error },
       );
     },

@@ -9,6 +9,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { RegistryCredentialsSchema, SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { Credentials } from "../../../runtime/image/auth.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordStore } from "../records/records.ts";
 import { changes, clientApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -50,12 +51,12 @@ export function openSecrets(
       },
     })],
     recordKinds: {
-      secret: ({ name }) => ({ remedy: `hypercore secret set ${name}` }),
+      secret: ({ name }) => ({ remedy: commandLine`hypercore secret set ${name}` }),
       registry({ value }) {
         const { registry, username } = fromBinary(RegistryCredentialsSchema, value);
         return {
           detail: `user ${username}`,
-          remedy: `change the password there, and hypercore login ${registry}`,
+          remedy: `change the password there, and ${commandLine`hypercore login ${registry}`}`,
         };
       },
     },

@@ -1,6 +1,7 @@
 import type { RamFile } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { secretKey, secretNameOf, type SecretSources } from "../../spec/secrets.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
@@ -79,7 +80,7 @@ export class WorkloadSecrets {
       "invalid",
       name === undefined
         ? `Cannot start the workload: its file "${key}" does not exist`
-        : `Cannot start the workload: there is no secret "${name}" (hypercore secret set ${name})`,
+        : `Cannot start the workload: there is no secret "${name}" (${commandLine`hypercore secret set ${name}`})`,
     );
   }
 }

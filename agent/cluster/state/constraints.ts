@@ -1,4 +1,5 @@
 import { compileRegExp } from "../../../gossip/regexp.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "./core/limits.ts";
 import { TAG } from "./core/tags.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -62,7 +63,7 @@ export function exclusionOf(
       return {
         kind: "cordon",
         reason: "it is cordoned",
-        remedy: `run "hypercore node uncordon ${node.name}"`,
+        remedy: `run "${commandLine`hypercore node uncordon ${node.name}`}"`,
       };
     }
     const broken = brokenConstraint(constraints, node);

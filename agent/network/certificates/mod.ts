@@ -13,6 +13,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { ServedPort } from "../../cluster/state/routing/route_set.ts";
@@ -86,7 +87,7 @@ export class Certificates implements Feature {
   readonly recordKinds: RecordKinds = {
     "acme-account": () => ({ remedy: "hypercore certificates replace-key" }),
     "domain-certificate": ({ name }) => ({
-      remedy: `hypercore certificates renew '${name.replace("+", "*")}'`,
+      remedy: commandLine`hypercore certificates renew ${name.replace("+", "*")}`,
     }),
   };
   readonly #options: CertificatesOptions;

@@ -2,6 +2,7 @@ import { isIPv6 } from "node:net";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Endpoint } from "../../../gossip/mod.ts";
 import { TunnelRecordSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { TUNNEL_KINDS, type TunnelKind } from "../../../runtime/network/tunnel/contract.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { KEY_BYTES } from "./keys.ts";
@@ -62,7 +63,7 @@ export function blockerOf(
   { kind, host, publicKey }: TunnelEndpoint,
   own: LocalTunnelSide,
 ): string | undefined {
-  if (kind !== own.end.kind) return `it uses --tunnel ${kind}, not ${own.end.kind}`;
+  if (kind !== own.end.kind) return `it uses ${commandLine`--tunnel ${kind}`}, not ${own.end.kind}`;
   if (isOnMachine(host, own.addresses)) return "its address is on the same machine";
   if (kind === "vxlan" && isIPv6(host) !== isIPv6(own.end.host)) return "VXLAN cannot join IPv4 and IPv6";
   if (own.keys.has(publicKey)) return "it announces the key of another node";

@@ -1,6 +1,7 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ClusterMember, StoredRequests } from "../../cluster/state/core/contract.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
@@ -196,7 +197,7 @@ export class Revocation {
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
       remedies.set(
         `workload/${request.name || id}`,
-        `hypercore stop ${id}, which deletes the workload's files outside of volumes, and spawn the workload again with new environment variables`,
+        `${commandLine`hypercore stop ${id}`}, which deletes the workload's files outside of volumes, and spawn the workload again with new environment variables`,
       );
     }
     return Array.from(remedies, ([subject, remedy]) => ({ subject, remedy })).sort((a, b) =>

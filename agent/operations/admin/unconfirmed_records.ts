@@ -1,5 +1,6 @@
 import type { Unconfirmed } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { SignedRecord, StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
@@ -134,7 +135,7 @@ function choose(
   if (unknown === undefined) {
     return found.filter(({ item }) => subjects.length === 0 || subjects.includes(item.subject));
   }
-  const reason = `"hypercore node review ${node.slice(0, 128)}" does not list it`;
+  const reason = `"${commandLine`hypercore node review ${node.slice(0, 128)}`}" does not list it`;
   throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
 }
 

@@ -1,4 +1,5 @@
 import { KERNEL_MINIMUMS, kernelLimitUses } from "../../../runtime/kernel_limits.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
@@ -26,7 +27,7 @@ export async function limitUses(sources: LimitSources): Promise<LimitUse[]> {
   const { manager, subnets, copyFiles, apps, schedules, records } = sources;
   const kernel = (await kernelLimitUses(manager.usage.addresses)).map(({ parameter, ...use }) => {
     const wanted = Math.max(KERNEL_MINIMUMS[parameter], 2 * use.max);
-    return { ...use, remedy: `run "sysctl ${parameter}=${wanted}" on that node` };
+    return { ...use, remedy: `run "${commandLine`sysctl ${parameter}=${wanted}`}" on that node` };
   });
   const counted = (what: string, used: number, max: number) => (
     { name: `slots for ${what}`, used, max, remedy: `remove unused ${what}`, isOfCluster: true }

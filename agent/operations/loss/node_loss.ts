@@ -8,6 +8,7 @@ import {
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { Restorer } from "../../storage/backups/restorer.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
@@ -317,9 +318,10 @@ export class NodeLoss {
         const suspended = unconfirmed.filter(({ suspended }) => suspended);
         if (suspended.length > 0) {
           const subjects = someOf(suspended.map(({ subject }) => subject));
-          const remedy = `unless ${name} was compromised, release them with "hypercore node confirm ${
-            suspended[0].node
-          }"`;
+          const remedy =
+            `unless ${name} was compromised, release them with "${commandLine`hypercore node confirm ${
+              suspended[0].node
+            }`}"`;
           report({
             text: `settings that were last changed on ${name} are quarantined: ${subjects}; ${remedy}`,
           });

@@ -9,6 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { endsWithTime, nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
@@ -18,6 +19,7 @@ import type { Placer } from "../../scheduling/placement/placer.ts";
 import { RECOVERED_WRITER } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
+import { checkoutCommand } from "../../spec/advice.ts";
 import { pinnedDirectories } from "../../spec/directories.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
@@ -310,9 +312,7 @@ export class Recovery {
       const { home, volumes } = apps.folders(name);
       if (home !== undefined || volumes.length > 0) {
         outcome.warnings.push(
-          `"${name}" needs a new home node; run "hypercore checkout ${name} ${
-            home?.folder ?? "DIR"
-          }" as root on a node`,
+          `"${name}" needs a new home node; run ${checkoutCommand(name, home)} as root on a node`,
         );
       }
       const hasBindMounts = apps.releases(name).some(({ service }) =>
@@ -324,9 +324,8 @@ export class Recovery {
         );
       }
       if (rollout.phase === "failed") {
-        const retry = `"hypercore rollback ${name} ${
-          apps.revision(name, record.revision)?.number
-        }" tries again`;
+        const number = apps.revision(name, record.revision)?.number ?? "REVISION";
+        const retry = `"${commandLine`hypercore rollback ${name} ${number}`}" tries again`;
         return void outcome.problems.push(`application "${name}": ${rollout.problem}; ${retry}`);
       }
       outcome.running.push(name);

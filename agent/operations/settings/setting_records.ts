@@ -1,6 +1,7 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { SettingRecordSchema } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import { bareHost, isLoopback } from "../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { SettingName } from "../../config.ts";
 import { accountBindingOf, mirrorOf, SETTING_NAMES, SETTINGS } from "../../settings/definitions.ts";
@@ -75,7 +76,7 @@ function checkCommonMirror(text: string): void {
   const url = new URL(mirrorOf(text).url);
   if (url.username + url.password !== "") {
     throw new Error(
-      `the URL of a registry mirror must not contain a password; store the password with "hypercore login ${url.host}"`,
+      `the URL of a registry mirror must not contain a password; store the password with "${commandLine`hypercore login ${url.host}`}"`,
     );
   }
   if (!/^([\w.-]+|\[[\da-f:]+\])(:\d+)?$/i.test(registry)) {

@@ -1,6 +1,7 @@
 /** Tells the user what a failed rollout has not undone, and how to go on. */
 
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isRunning } from "../../cluster/state/core/instances.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
@@ -62,9 +63,9 @@ export function keptText(
   const update = store.revisions(application).findLast(({ key }) => numberOf(key) > number)?.value ??
     serving!;
   const before = new Date(Number(update.createdAtMs)).toISOString();
-  const rollback = `hypercore rollback ${application} ${number}`;
+  const rollback = commandLine`hypercore rollback ${application} ${number}`;
   const restore = hasBackups(application)
-    ? `For the data from before the update, run "hypercore backup restore ${application} --at ${before}" first`
+    ? `For the data from before the update, run "${commandLine`hypercore backup restore ${application} --at ${before}`}" first`
     : 'The application has no backup, so "backup restore" cannot bring back the earlier data';
   return `${sentences}${others}. Fix the cause and deploy again, or go back. ` +
     `"${rollback} --yes" starts the old version on the data as it is then. ${restore}`;

@@ -1,4 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { setsLockKey } from "../moves/set_moves.ts";
 import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
@@ -153,7 +154,7 @@ export class Restarts {
       throw refusal(
         action,
         "precondition",
-        `no rollout has succeeded yet; "hypercore start ${application}" tries again`,
+        `no rollout has succeeded yet; "${commandLine`hypercore start ${application}`}" tries again`,
       );
     }
     const revision = store.revision(application, key);

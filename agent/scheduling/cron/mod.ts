@@ -11,6 +11,7 @@ import {
   ScheduleService,
 } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -114,7 +115,9 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
       schedule({ name: id, value }) {
         const { cron, request } = fromBinary(ScheduleRecordSchema, value);
         const { name, imageRef, env } = request!;
-        const remedy = env.length > 0 ? `hypercore stop ${id}, and spawn it with new variables` : undefined;
+        const remedy = env.length > 0
+          ? `${commandLine`hypercore stop ${id}`}, and spawn it with new variables`
+          : undefined;
         return { detail: `${name && `${name}: `}${imageRef} at "${cron}"`, remedy };
       },
     },

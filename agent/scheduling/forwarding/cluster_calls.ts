@@ -10,6 +10,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../../runtime/engine.ts";
 import { isUnreachable, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { GUEST_SYNC_MS } from "../../../runtime/vm/mod.ts";
 import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -98,7 +99,7 @@ export class ClusterCalls {
       throw new RuntimeError(
         "precondition",
         `Cannot stop workload "${id}": it belongs to application "${application}"; ` +
-          `use "hypercore stop ${application}/${sourceRequest.replica.service}", or "hypercore remove ${application}", which deletes all its containers and logs`,
+          `use "${commandLine`hypercore stop ${application}/${sourceRequest.replica.service}`}", or "${commandLine`hypercore remove ${application}`}", which deletes all its containers and logs`,
       );
     }
     if (isSelf) return await localCalls.stop(id, options);

@@ -1,6 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { type Lock, waitForLock } from "../../cluster/state/locks.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
@@ -151,7 +152,7 @@ export class Mover {
     yield { id, step: "waiting", detail: `${awaited} is not healthy` };
     const name = await this.#sets.awaitOthers(workload, signal);
     if (name === undefined) return;
-    const remedy = `repair it, or run "hypercore move ${id}" if both may be down at once`;
+    const remedy = `repair it, or run "${commandLine`hypercore move ${id}`}" if both may be down at once`;
     throw refusal(
       id,
       "precondition",

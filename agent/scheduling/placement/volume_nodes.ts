@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import { namedNode, nodeSetting, pinnedHome } from "../../spec/directories.ts";
@@ -186,7 +187,7 @@ function apartRefusal(
   return new RuntimeError(
     "precondition",
     `Cannot use volume "${volume}" with the paths of "${home}": ${dataIsOn(holders)}; ` +
-      `first bring the service that has it there with "hypercore move SERVICE --to ${home}"`,
+      `first bring the service that has it there with "${commandLine`hypercore move SERVICE --to ${home}`}"`,
   );
 }
 

@@ -15,6 +15,7 @@ import {
   type MountChoice,
   type VolumeOrigin,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import {
   isOfManagedDirectory,
   isOfSlot,
@@ -155,8 +156,7 @@ export function guardFor(
 
 /** Returns the `--mount-data` flags that apply the same choice to all these mounts. */
 export function flagsFor(mounts: readonly MountKey[], choice: "keep" | "switch"): string {
-  const quoted = (text: string) => /^[\w./:=@+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-  return mounts.map((mount) => `--mount-data ${quoted(`${mountName(mount)}=${choice}`)}`).join(" ");
+  return mounts.map((mount) => commandLine`--mount-data ${mountName(mount)}=${choice}`).join(" ");
 }
 
 /** Returns an error message if a `--mount-data` choice names a mount that none of these services has. */

@@ -7,6 +7,7 @@ import { posix } from "node:path";
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service, ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ProjectHome } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 import { checkoutCommand } from "../advice.ts";
 import { overlaps } from "../directories.ts";
@@ -79,9 +80,9 @@ export function homeProblem(directories: AppFolders, request: HomeRequest): stri
   }
   const switched = request.choices.filter(({ keeps }) => !keeps).map(mountName);
   if (changed.every((name) => switched.includes(name))) return undefined;
-  const flags = changed.map((name) => `--mount-data ${name}=switch`).join(" ");
+  const flags = changed.map((name) => commandLine`--mount-data ${name}=switch`).join(" ");
   if (from === undefined) {
-    return `${reason} without --no-in-place; to take the data along, first run "hypercore down ${application}", ` +
+    return `${reason} without --no-in-place; to take the data along, first run "${commandLine`hypercore down ${application}`}", ` +
       `and then deploy from that directory with --no-in-place ${flags}`;
   }
   return `${reason}, or leave the files there behind with ${flags}`;

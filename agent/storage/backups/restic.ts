@@ -2,6 +2,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { withOomKillPriority } from "../../../runtime/memory/oom_priority.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
@@ -106,7 +107,7 @@ export class ResticError extends RuntimeError {
     [command]: readonly string[],
     { reason, stderr = "", cause }: { reason: string; stderr?: string; cause?: unknown },
   ) {
-    super("failed", `Cannot run "restic ${command}": ${reason}`, { cause });
+    super("failed", `Cannot run "${commandLine`restic ${command}`}": ${reason}`, { cause });
     this.stderr = stderr;
   }
 }

@@ -1,5 +1,6 @@
 /** Keeps a restore from taking an older backup only because the node with a newer one is unreachable. */
 
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { newestTimeOf } from "./catalog.ts";
 import type { StoredCatalog } from "./volume_repositories.ts";
@@ -36,7 +37,7 @@ export function newerBackupProblem(
   const newer = unreachable.find(({ atMs }) => chosenMs < atMs && atMs <= wantedMs);
   if (newer === undefined) return undefined;
   return `a newer backup, of ${new Date(newer.atMs).toISOString()}, is on node "${newer.nodeName}", ` +
-    `which cannot be reached; bring it back, or accept the older backup with --at ${
+    `which cannot be reached; bring it back, or accept the older backup with ${commandLine`--at ${
       new Date(chosenMs).toISOString()
-    }`;
+    }`}`;
 }

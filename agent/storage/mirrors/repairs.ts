@@ -2,6 +2,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type PassOptions, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
@@ -315,7 +316,7 @@ export class Repairs {
       const isKept = copiesOf(mount.value).some((copy) => copy.id === id);
       if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
       const consequence = isKept
-        ? `but min_copies needs it; lower that, and run "hypercore volume compare ${name}"`
+        ? `but min_copies needs it; lower that, and run "${commandLine`hypercore volume compare ${name}`}"`
         : "so it is set aside and replaced";
       const outcome = outvoted.includes(id)
         ? `the other copies agree, ${consequence}`

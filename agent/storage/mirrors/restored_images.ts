@@ -3,6 +3,7 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Primary } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
@@ -281,6 +282,6 @@ function requireEnough(
     action: "restore",
     reason:
       `the restored data gets only ${count} of the ${minCopies} copies that min_copies requires (${why}); ` +
-      `fix that, add a node, or run "hypercore volume set ${name} --min-copies ${count}"`,
+      `fix that, add a node, or run "${commandLine`hypercore volume set ${name} --min-copies ${count}`}"`,
   });
 }

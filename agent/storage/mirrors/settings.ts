@@ -3,6 +3,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { imageUsage, treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { isOfSlot } from "../../../runtime/volumes/generated_names.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
@@ -404,7 +405,9 @@ export class SettingsManager {
     if (
       volume === undefined || (minCopies > minCopiesOf(volume.mount.value) && !hasImage(volume.mount.value))
     ) {
-      throw failure(`it is not mirrored yet; run "hypercore volume set ${name} --copies ${minCopies}" first`);
+      throw failure(
+        `it is not mirrored yet; run "${commandLine`hypercore volume set ${name} --copies ${minCopies}`}" first`,
+      );
     }
     const { mount, repairs } = volume;
     if (minCopies > Math.max(minCopiesOf(mount.value), mirrorsInSync(mount.value).length + 1)) {

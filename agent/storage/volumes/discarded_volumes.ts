@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Register } from "./core/register.ts";
 import type { Registers } from "./registers.ts";
 
@@ -14,8 +15,8 @@ export function isDiscarded({ discardedAtMs }: Pick<Register, "discardedAtMs">):
 
 /** Returns the operator's choices for a discarded volume. */
 export function adviseOnDiscarded(name: string): string {
-  return `if you have its files, run "hypercore volume import ${name}"; ` +
-    `to continue with an empty volume, run "hypercore volume acknowledge ${name}"`;
+  return `if you have its files, run "${commandLine`hypercore volume import ${name}`}"; ` +
+    `to continue with an empty volume, run "${commandLine`hypercore volume acknowledge ${name}`}"`;
 }
 
 /** Acknowledges the loss of the discarded volumes with this name. Returns false if there are none. */

@@ -2,7 +2,7 @@ import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { shellWord } from "../../../runtime/lib/text.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { readWriteBlocks } from "../../../runtime/volumes/mount_table.ts";
 import { isPublicPath, isSystemPath, isWithin } from "../../../runtime/volumes/names.ts";
@@ -61,7 +61,7 @@ async function requireDisk(path: string, { sourceDisks, nodeName }: DiskOptions)
     "unavailable",
     `Cannot mount "${shown}": its file system is not mounted at ${mountPoint.slice(0, 256)}; mount it, or ` +
       `if you have moved the files off it, run this as root on ${nodeName}: ` +
-      `hypercore node forget-disk ${shellWord(shown)}`,
+      commandLine`hypercore node forget-disk ${shown}`,
   );
 }
 

@@ -1,6 +1,7 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
 import { howToSave } from "../../../agent/spec/directories.ts";
 import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -133,7 +134,7 @@ export async function restore(
     ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
     `${application} is restored as of ${at}${
       request.offsite ? ", from an offsite backup" : ""
-    }; acknowledge with: hypercore backup acknowledge ${application}`,
+    }; acknowledge with: ${commandLine`hypercore backup acknowledge ${application}`}`,
     ...folders.map((path) =>
       `run "cd ." in each shell that is in ${path}, to see the restored files; services keep their images and settings until the next "hypercore up"`
     ),
@@ -186,7 +187,7 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
     await io.err(formatLines([
       `The restore point of ${at} does not record which images the services had.`,
       "Running services start again with their current images, and a newer version may migrate the restored data.",
-      `If you have updated an image since then, run "hypercore stop ${application}" before the restore.`,
+      `If you have updated an image since then, run "${commandLine`hypercore stop ${application}`}" before the restore.`,
     ]));
   }
   if (!options.yes) {

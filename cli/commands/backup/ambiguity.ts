@@ -1,6 +1,7 @@
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -49,7 +50,7 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   const [purpose, words] = MEANINGS[subcommand.name()];
   throw new UsageError(
     `"backup ${word}" is ambiguous, because an application is named "${word}". Nothing was changed.\n` +
-      `To back up that application, run: hypercore backup create ${word}\n` +
-      `To ${purpose}, run: hypercore backup ${word} ${words}`,
+      `To back up that application, run: ${commandLine`hypercore backup create ${word}`}\n` +
+      `To ${purpose}, run: ${commandLine`hypercore backup ${word} ${words}`}`,
   );
 }

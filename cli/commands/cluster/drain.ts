@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -44,7 +45,7 @@ export async function cordon(
 export async function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const action = `Cannot drain "${node}"`;
-  const uncordon = `hypercore node uncordon ${node}`;
+  const uncordon = commandLine`hypercore node uncordon ${node}`;
   using interrupt = untilInterrupted(io);
   let isStored: boolean | undefined;
   async function* steps() {

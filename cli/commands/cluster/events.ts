@@ -1,6 +1,7 @@
 import { isPartOf } from "../../../agent/spec/replica_name.ts";
 import { ClusterAdminService, type ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { findApplication, WorkloadNames } from "../../client/names.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -92,9 +93,9 @@ async function readPast(reading: Reading): Promise<ClusterEvent[]> {
   if (events.length === 0) await requireKnown(reading, "find");
   if (truncated) {
     await io.err(
-      `warning: these are the newest ${events.length} events; for earlier ones, add --until ${
+      `warning: these are the newest ${events.length} events; for earlier ones, add ${commandLine`--until ${
         formatTime(events[0].atMs)
-      }\n`,
+      }`}\n`,
     );
   }
   return events;

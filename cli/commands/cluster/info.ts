@@ -1,4 +1,5 @@
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -57,7 +58,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     [
       "API",
       `${status.insecure ? "NO TOKEN needed" : "needs a token"}${
-        status.apiPin ? `, --api-pin ${status.apiPin}` : ""
+        status.apiPin ? `, ${commandLine`--api-pin ${status.apiPin}`}` : ""
       }`,
     ],
     ["members", `${status.membersAlive} alive`],

@@ -3,6 +3,7 @@ import {
   ClusterAdminService,
   type CreateJoinTokenResponse,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -73,9 +74,9 @@ export async function createJoinToken(
     .catch(api.failure("Cannot create a join token"));
   const { id } = created;
   const join = joinText(created);
-  // Quote IPv6 addresses, because shells treat brackets as a glob pattern.
-  const word = join.includes("[") ? `'${join}'` : join;
-  await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${word}\n`);
+  await io.out(
+    options.json ? `${JSON.stringify({ id, join })}\n` : commandLine`hypercore install --join ${join}\n`,
+  );
   await printDone("Created a join token. Run the command above as root on the new machine.", io, options);
   return exitCode.ok;
 }

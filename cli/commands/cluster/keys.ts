@@ -1,5 +1,6 @@
 import { parseGossipKey } from "../../../agent/cluster/members/join_address.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -75,9 +76,9 @@ export async function keys(
   const reasons = failed.map(([node, reason]) => `${node}: ${reason}`);
   if (answers < members) reasons.push(`${members - answers} did not respond`);
   const advice = operation === "rotate"
-    ? `; stopped at "${step}", and all nodes can still communicate; fix the failing nodes, then run: hypercore gossip keys rotate ${
+    ? `; stopped at "${step}", and all nodes can still communicate; fix the failing nodes, then run: ${commandLine`hypercore gossip keys rotate ${
       answer.keys[0]?.key
-    }`
+    }`}`
     : "";
   throw new CommandError(`Cannot ${operation} the key everywhere: ${reasons.join("; ")}${advice}`);
 }

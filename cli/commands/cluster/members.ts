@@ -3,6 +3,7 @@ import {
   type Member,
   type Unconfirmed,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -126,7 +127,7 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
     const written = (isQuarantined: boolean) =>
       unconfirmed.filter(({ suspended }) => suspended === isQuarantined)
         .map(({ subject, detail }) => detail === "" ? subject : `${subject}: ${detail}`);
-    const confirm = `"hypercore node confirm ${printable(unconfirmed[0]?.node ?? "")}"`;
+    const confirm = `"${commandLine`hypercore node confirm ${printable(unconfirmed[0]?.node ?? "")}`}"`;
     await io.out([
       `revoked ${nodeId}; the other members have new keys\n`,
       section(

@@ -2,6 +2,7 @@ import { type Client, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort, isLoopback } from "../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { asRoot } from "../../client/ssh.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -111,27 +112,37 @@ async function installAndJoin(executable: Uint8Array, addition: NodeAddContext):
   }
   const dir = cleanup.use(await makeUploadDirectory(login, { io, signal, machine: "that machine" })).path;
   const send = (script: string, input: Uint8Array | string) => login.run(script, { input, signal });
-  await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
+  await send(commandLine`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
   // Pass the join token in a file, because all users of both machines can read the arguments of ssh and sudo.
-  await send(`cat >${dir}/join`, joinText(created));
+  await send(commandLine`cat >${dir}/join`, joinText(created));
   const entry = await ingressFlagsForNode(await cluster.members({}), addition);
-  const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}${entry}`;
+  const install = [
+    `${dir}/hypercore`,
+    "install",
+    "--join",
+    `@${dir}/join`,
+    ...installFlags(options),
+    ...entry,
+  ];
   const proxy = await proxyForNode(login, { io, signal });
-  if (proxy !== undefined) await send(`cat >${dir}/proxy`, assignments(proxy));
-  const command = proxy === undefined ? install : `sh -ac '. ${dir}/proxy; exec "$@"' sh ${install}`;
+  if (proxy !== undefined) await send(commandLine`cat >${dir}/proxy`, assignments(proxy));
+  const withProxy = ["sh", "-ac", commandLine`. ${dir}/proxy; exec "$@"`, "sh"];
+  const command = commandLine`${proxy === undefined ? install : [...withProxy, ...install]}`;
   if (!await login.show(asRoot(command, { mayAsk: io.stdinIsTerminal }), signal)) {
     throw new Error('"hypercore install" has failed there');
   }
   return await joinedMember(id, addition);
 }
 
-/** Returns the extra flags for `install`, quoted for a shell. Double quotes are enough for any address. */
-function installFlags({ advertiseAddr, newDataDir, yes }: NodeAddOptions): string {
+/** Returns the extra flags for `install`. */
+function installFlags({ advertiseAddr, newDataDir, yes }: NodeAddOptions): string[] {
   const { host, port } = advertiseAddr ?? {};
   const address = host && port ? formatHostPort({ host, port }) : host;
-  return `${address ? ` --advertise-addr "${address}"` : ""}${newDataDir ? ` --data-dir ${newDataDir}` : ""}${
-    yes ? " --yes" : ""
-  }`;
+  return [
+    ...address ? ["--advertise-addr", address] : [],
+    ...newDataDir ? ["--data-dir", newDataDir] : [],
+    ...yes ? ["--yes"] : [],
+  ];
 }
 
 /** Waits until the node that has used a join token is alive. Throws an Error after {@linkcode JOIN_TIMEOUT_MS}. */

@@ -19,7 +19,11 @@ Deno.test("node add passes on what the machine can use, and names the rest", asy
       },
       io: fake<Io>({ err: (text) => Promise.resolve(void (warnings += text)) }),
     });
-    assert.equal(flags, ` --floating-address '10.0.0.100'${hasFile ? " --entry-command '/etc/entry'" : ""}`);
+    assert.deepEqual(flags, [
+      "--floating-address",
+      "10.0.0.100",
+      ...hasFile ? ["--entry-command", "/etc/entry"] : [],
+    ]);
     assert.match(warnings, /^warning: .* 10.0.1.100: it is in no network of this machine \(10.0.0.2\/24\)\n/);
     assert.equal(warnings.includes("has no /etc/entry"), !hasFile);
   }

@@ -1,4 +1,5 @@
 import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -44,9 +45,9 @@ export async function nodeRemove(node: string, options: NodeLostOptions, io: Io)
     } catch (error) {
       const failure = interrupt.error(action, () => apiError(action, api, error));
       if (steps.length === 0) throw failure;
-      const wayOut = `run the command again to complete it, or "hypercore node uncordon ${
+      const wayOut = `run the command again to complete it, or "${commandLine`hypercore node uncordon ${
         printable(nodeName)
-      }" to keep the node`;
+      }`}" to keep the node`;
       throw new CommandError(`${failure.message}; ${wayOut}`, failure.code, { cause: error });
     }
   }

@@ -1,5 +1,6 @@
 import { existsSync } from "node:fs";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { sshArgs, sshReason } from "../../client/ssh.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -137,11 +138,11 @@ export async function makeUploadDirectory(
 ): Promise<{ path: string } & AsyncDisposable> {
   // Create the upload directory in the remote user's home directory, because /tmp may be mounted with noexec.
   const path = `./.hypercore-${crypto.randomUUID()}`;
-  await login.run(`mkdir -m 700 ${path}`, { signal });
+  await login.run(commandLine`mkdir -m 700 ${path}`, { signal });
   return {
     path,
     async [Symbol.asyncDispose]() {
-      await login.run(`rm -rf ${path}`).catch((error) =>
+      await login.run(commandLine`rm -rf ${path}`).catch((error) =>
         io.err(
           `warning: the temporary directory ${path} could not be removed from ${machine}: ${
             reasonOf(error)

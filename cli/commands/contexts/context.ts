@@ -1,5 +1,6 @@
 import { resolve } from "node:path";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { apiUrl, sshDestination } from "../../client/mod.ts";
 import {
   type Context,
@@ -27,7 +28,10 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
   const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };
   await write({ current, contexts: { ...contexts, [name]: context } }, io);
   await io.out(`${name}\n`);
-  await printDone(`Saved the context "${name}". To select it, run: hypercore context use ${name}`, io);
+  await printDone(
+    `Saved the context "${name}". To select it, run: ${commandLine`hypercore context use ${name}`}`,
+    io,
+  );
   return exitCode.ok;
 }
 

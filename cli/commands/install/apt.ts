@@ -1,6 +1,7 @@
 import type { RunCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Io } from "../../io.ts";
 
 /** Timeout of an apt or dpkg command, in milliseconds. */
@@ -55,7 +56,7 @@ export async function aptInstallFile(
 }
 
 async function aptGet(args: readonly string[], options: AptOptions): Promise<void> {
-  await options.io.out(`apt-get ${args.join(" ")}\n`);
+  await options.io.out(commandLine`apt-get ${args}\n`);
   if (options.dryRun) return;
   await aptOutput(options, ["apt-get", ...args, LOCK_OPTION]);
 }

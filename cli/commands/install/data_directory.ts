@@ -8,6 +8,7 @@ import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
 import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import { managedDirectoriesBlocker } from "../../../agent/storage/managed_directories/whole_node.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { mountsAt } from "../../../runtime/volumes/mount_table.ts";
 import { statOf } from "../../compose/local_files.ts";
 import { realPath } from "../../compose/external_access.ts";
@@ -65,7 +66,7 @@ function unmountedDisk(dataDir: string, machine: Machine): string | undefined {
   const missing = Array.from(listed, ([, path]) => resolve(path)).find((path) =>
     isWithin(dataDir, path) && mountsAt(machine.root + path)[0].path !== machine.root + path
   );
-  return missing && `its disk is not mounted; run "mount ${missing}"`;
+  return missing && `its disk is not mounted; run "${commandLine`mount ${missing}`}"`;
 }
 
 function changeProblem(path: string, present: string): string | undefined {

@@ -14,6 +14,7 @@ import {
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { readFirewall } from "../../../runtime/network/firewall/mod.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
@@ -203,7 +204,7 @@ export async function uninstall(
       .catch(api.failure("Cannot find out whether workloads run here"));
     if (workloads > 0) {
       throw new CommandError(
-        `Cannot uninstall: this node has ${workloads} workload(s); run "hypercore node drain ${nodeName}" or stop them. ` +
+        `Cannot uninstall: this node has ${workloads} workload(s); run "${commandLine`hypercore node drain ${nodeName}`}" or stop them. ` +
           "With --force they keep running, but without the agent, the proxy and the name server",
       );
     }

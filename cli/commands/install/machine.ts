@@ -10,6 +10,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
 import { findFloatingLeftovers, findHostLeftovers, hasContainers } from "../../../runtime/host_leftovers.ts";
 import { CommandError } from "../../exit.ts";
@@ -59,7 +60,7 @@ export async function systemctl(args: readonly string[]): Promise<string> {
   const reason = text(output.stderr).split("\n").find((line) => !/^(Created symlink|Removed) /.test(line)) ??
     "it has failed";
   throw new CommandError(
-    `Cannot run "systemctl ${args.join(" ")}": ${reason} ("journalctl -u hypercore" says why)`,
+    `Cannot run "${commandLine`systemctl ${args}`}": ${reason} ("journalctl -u hypercore" says why)`,
   );
 }
 

@@ -1,4 +1,5 @@
 import type { ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import {
   DIRECTORIES_SERVICE,
@@ -128,6 +129,6 @@ export function stepText(step: Step): string {
     case "executable":
       return `write ${step.to}${step.isRunning ? ", restart the agent" : ""}`;
     case "systemctl":
-      return `systemctl ${step.args.join(" ")}`;
+      return commandLine`systemctl ${step.args}`;
   }
 }

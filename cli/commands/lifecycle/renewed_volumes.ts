@@ -6,6 +6,7 @@
 
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { findApplication } from "../../client/names.ts";
 import { CommandError } from "../../exit.ts";
 import { formatLines } from "../../output/mod.ts";
@@ -51,13 +52,13 @@ export async function renewVolumes(names: readonly string[], { api, io }: Comman
         .catch(api.failure(`Cannot renew the anonymous volume "${name}"`));
       await io.err(formatLines([
         `the anonymous volume ${name} is filled from the image at the next start; ` +
-        `its old content is kept until you delete it with "hypercore volume remove ${keptAs}"`,
+        `its old content is kept until you delete it with "${commandLine`hypercore volume remove ${keptAs}`}"`,
       ]));
     } catch (error) {
       problems.push(
         `${reasonOf(error)}. Its service is removed, but would start again with the old content; ` +
-          `to renew the volume, save what you need with "hypercore volume export ${name}", ` +
-          `and then delete it for good with "hypercore volume remove ${name}"`,
+          `to renew the volume, save what you need with "${commandLine`hypercore volume export ${name}`}", ` +
+          `and then delete it for good with "${commandLine`hypercore volume remove ${name}`}"`,
       );
     }
   }

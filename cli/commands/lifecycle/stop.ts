@@ -3,6 +3,7 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import { AppService, type AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -110,7 +111,7 @@ async function removePart(
     const names = staying.map(({ name }) => name).join(", ");
     await io.err(
       formatLines([
-        `note: ${names} stayed deployed, from other profiles or Compose files; "hypercore -p ${application} down" removes everything`,
+        `note: ${names} stayed deployed, from other profiles or Compose files; "${commandLine`hypercore -p ${application} down`}" removes everything`,
       ]),
     );
   }

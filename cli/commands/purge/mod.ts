@@ -10,6 +10,7 @@ import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Inventory, PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
@@ -57,7 +58,7 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
     );
   const offsite = agreed.inventory.hasOffsiteTarget && !options.offsite
     ? [
-      `Offsite backups stay until they expire. To delete them now, run "hypercore remove --purge --offsite ${application}".`,
+      `Offsite backups stay until they expire. To delete them now, run "${commandLine`hypercore remove --purge --offsite ${application}`}".`,
     ]
     : [];
   const unfinished = [...problems, ...remaining, ...postponed];

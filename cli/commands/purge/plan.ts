@@ -9,6 +9,7 @@ import type {
   InventoryNode,
   InventoryVolume,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { LocalData } from "./local_data.ts";
 
 /** What one `remove --purge` deletes and what it leaves. All texts are whole sentences. */
@@ -88,7 +89,7 @@ class Planner {
     this.#lastUsers = lastUsers;
     this.#inventory = inventory;
     this.#isRoot = local !== undefined;
-    this.#command = `"hypercore remove --purge ${application}"`;
+    this.#command = `"${commandLine`hypercore remove --purge ${application}`}"`;
   }
 
   addVolume(volume: InventoryVolume): void {
@@ -113,7 +114,7 @@ class Planner {
     } else if (hasUnrecordedUser) {
       postponed.push(
         `${subject} stays, because the application "${lastUser}" was the last to use it. If "${lastUser}" no longer needs the data, ` +
-          `delete it with "hypercore volume remove ${name}", and run ${this.#command} again.`,
+          `delete it with "${commandLine`hypercore volume remove ${name}`}", and run ${this.#command} again.`,
       );
     } else if (directory && !this.#isRootOn(directory.node!.name)) {
       postponed.push(`${subject} stays on ${directory.node!.name}. ${this.#asRoot(directory.node!)}`);
@@ -140,7 +141,7 @@ class Planner {
       } else if (unrecorded !== "") {
         kept.push(
           `The secret ${name} stays, because version 0.4.0 did not record which secrets these applications used before it took them down: ` +
-            `${unrecorded}. If none of them needs the secret, delete it with "hypercore secret remove ${name}".`,
+            `${unrecorded}. If none of them needs the secret, delete it with "${commandLine`hypercore secret remove ${name}`}".`,
         );
       } else {
         secrets.push(name);

@@ -1,4 +1,5 @@
 import { type AttestResponse, BeaconService } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -19,7 +20,7 @@ export async function attest(node: string | undefined, options: AttestOptions, i
     throw new UsageError("--type workload needs --workload ID");
   }
   if (type !== undefined && type !== "workload" && workload !== undefined) {
-    throw new UsageError(`--workload and --type ${type} cannot be used together`);
+    throw new UsageError(`--workload and ${commandLine`--type ${type}`} cannot be used together`);
   }
   const api = connectApi(options, io);
   const answer = await api.client(BeaconService).attest(

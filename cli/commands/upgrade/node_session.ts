@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { shellWord } from "../../client/ssh.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
@@ -101,8 +101,8 @@ export class NodeSession implements AsyncDisposable {
     const { label, io, signal } = this.options;
     const folder = await makeUploadDirectory(this.login, { io, signal, machine: label });
     const file = `${folder.path}/hypercore${this.#description!.isPackage ? ".deb" : ""}`;
-    this.#upload = { folder, fileFlags: `--binary ${file} --sha256 ${sha256}` };
-    await this.login.run(`cat >${file}`, { input: bytes, signal });
+    this.#upload = { folder, fileFlags: commandLine`--binary ${file} --sha256 ${sha256}` };
+    await this.login.run(commandLine`cat >${file}`, { input: bytes, signal });
     const line = await this.#asRoot(this.#hypercore(`node prepare-upgrade ${this.#upload.fileFlags}`));
     return parseLike({ version: "", isDone: false }, line);
   }
@@ -124,7 +124,7 @@ export class NodeSession implements AsyncDisposable {
     const saved = SAVED[this.#description!.isPackage ? "package" : "executable"];
     return this.#runToEnd(
       "restore",
-      this.#hypercore(`upgrade --binary ${path}/${saved}`, `${path}/${SAVED.executable}`),
+      this.#hypercore(commandLine`upgrade --binary ${path}/${saved}`, `${path}/${SAVED.executable}`),
     );
   }
 
@@ -144,8 +144,8 @@ export class NodeSession implements AsyncDisposable {
     const { label, io, signal } = this.options;
     const job = `${this.#upload!.folder.path}/${name}`;
     const once = `[ -e ${job}.code ] || { (${script}) >/dev/null 2>${job}.err; echo $? >${job}.code; }`;
-    const waiting = `setsid --fork --wait flock ${job}.lock sh -c ${shellWord(once)} >/dev/null 2>&1; ` +
-      `code=$(cat ${job}.code) && echo "$code $(tail -n 1 ${job}.err)"`;
+    const waiting = commandLine`setsid --fork --wait flock ${job}.lock sh -c ${once} >/dev/null 2>&1; ` +
+      commandLine`code=$(cat ${job}.code) && echo "$code $(tail -n 1 ${job}.err)"`;
     for (let attempt = 1;; attempt++) {
       try {
         const [code, ...words] = (await this.#asRoot(waiting)).split(" ");
@@ -170,13 +170,12 @@ export class NodeSession implements AsyncDisposable {
    */
   #hypercore(args: string, executable = '"$hypercore"'): string {
     const { prefix } = this.options;
-    return `unset HYPERCORE_API HYPERCORE_TOKEN; hypercore=${
-      shellWord(executablePath({ ...PACKAGE_LAYOUT, prefix }))
-    }; ` +
+    const installed = executablePath({ ...PACKAGE_LAYOUT, prefix });
+    return commandLine`unset HYPERCORE_API HYPERCORE_TOKEN; hypercore=${installed}; ` +
       `[ -e "$hypercore" ] || [ ! -e ${executablePath(PACKAGE_LAYOUT)} ] || hypercore=${
         executablePath(PACKAGE_LAYOUT)
       }; ` +
-      `${executable} ${args} --prefix ${shellWord(prefix)}`;
+      `${executable} ${args} ${commandLine`--prefix ${prefix}`}`;
   }
 
   /**

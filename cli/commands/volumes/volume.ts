@@ -6,6 +6,7 @@ import {
   type VolumeOperation,
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
@@ -128,7 +129,7 @@ async function oldDirectoryNote(volume: string, api: Api): Promise<string | unde
   const { path, original } = home?.folders.find(({ folder }) => folder!.volume === volume)?.folder ?? {};
   if (!original) return undefined;
   return `note: the old directory of ${path} stays at ${original} on ${home!.node}. ` +
-    `"hypercore remove --purge ${application}" deletes it, together with all other data of "${application}"`;
+    `"${commandLine`hypercore remove --purge ${application}`}" deletes it, together with all other data of "${application}"`;
 }
 
 /** Runs `hypercore volume acknowledge NAME`. */

@@ -5,6 +5,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -163,6 +164,6 @@ export function otherProtocolWarnings(ports: ReadonlyMap<number, PortTarget>): s
     const protocol = OTHER_PROTOCOLS.get(containerPort);
     if (protocol === undefined) return [];
     const pair = `${hostPort}:${containerPort}`;
-    return `--ports ${pair} serves HTTP only; ${protocol} clients need --publish ${pair}`;
+    return `${commandLine`--ports ${pair}`} serves HTTP only; ${protocol} clients need ${commandLine`--publish ${pair}`}`;
   });
 }

@@ -5,6 +5,7 @@ import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -187,7 +188,9 @@ function networkFields(names?: string[]): Pick<SpawnMessage, "networks" | "netwo
   const networkMode = names?.find(isNetworkMode);
   if (networkMode === undefined) return { networks: names };
   if (names!.length > 1) {
-    throw new UsageError(`--network ${printable(networkMode)} cannot be combined with other networks`);
+    throw new UsageError(
+      `${commandLine`--network ${printable(networkMode)}`} cannot be combined with other networks`,
+    );
   }
   return { networkMode };
 }
@@ -803,8 +806,10 @@ function runtimeOf(options: SpawnOptions, hac: HacFile) {
   const provider = options.provider === undefined ? undefined : parseProvider(options.provider);
   const implied = provider && (provider === "runc" ? provider : VM_RUNTIME);
   const name = options.runtime ?? implied ?? (Object.keys(hac).length > 0 ? VM_RUNTIME : undefined);
-  if (implied !== undefined && name !== implied) {
-    throw new UsageError(`--provider ${provider} means --runtime ${implied}; omit one of the two flags`);
+  if (provider && implied && name !== implied) {
+    throw new UsageError(
+      `${commandLine`--provider ${provider}`} means ${commandLine`--runtime ${implied}`}; omit one of the two flags`,
+    );
   }
   if (name === VM_RUNTIME) {
     return {

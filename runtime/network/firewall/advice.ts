@@ -1,3 +1,4 @@
+import { commandLine } from "../../lib/wording/command_line.ts";
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import type { Block } from "./blocks.ts";
 import { PORT_NEEDS, type Ports, WORKLOAD_NEEDS } from "./needs.ts";
@@ -107,47 +108,52 @@ function nftCommands(blocks: readonly Block[]): string[] {
       const ranges = distinct(group.map((each) => rangeOf(each, "-")));
       return `${protocol} dport ${ranges.length === 1 ? ranges[0] : `{ ${ranges.join(", ")} }`}`;
     }),
-  ]).map((match) => `'insert rule ${family} ${table} ${chain} ${match} accept'`);
+  ]).map((match) => `insert rule ${family} ${table} ${chain} ${match} accept`);
   // The command that makes the new rules permanent, by appending them to nftables.conf. Saving a dump of the
   // whole ruleset instead would also save the agent's tables. The leading newline handles a file that does
   // not end with one.
-  const saved = manager === "" ? [] : [`printf '\\n%s\\n' ${rules.join(" ")} >>${NFTABLES_CONF}`];
-  return [...rules.map((rule) => `nft ${rule}`), ...saved];
+  const saved = manager === "" ? [] : [commandLine`printf '\\n%s\\n' ${rules} >>${NFTABLES_CONF}`];
+  return [...rules.map((rule) => commandLine`nft ${rule}`), ...saved];
 }
 
 function iptablesCommands(blocks: readonly Block[]): string[] {
   return blocks.flatMap((block) => {
     const { table, chain, opening, protocol } = block;
-    const matches = directionsOf(block).map((direction) => `-${direction[0]} ${INTERFACE_PREFIX}+`);
-    if (opening === "replies") matches.push("-m conntrack --ctstate ESTABLISHED,RELATED");
-    if (opening === "port") matches.push(`-p ${protocol} --dport ${rangeOf(block, ":")}`);
-    const insert = `${iptablesProgram(block)}${table === "filter" ? "" : ` -t ${table}`} -I ${chain}`;
-    return matches.map((match) => `${insert} ${match} -j ACCEPT`);
+    const matches = directionsOf(block).map((direction) => [`-${direction[0]}`, `${INTERFACE_PREFIX}+`]);
+    if (opening === "replies") matches.push(["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"]);
+    if (opening === "port") matches.push(["-p", protocol, "--dport", rangeOf(block, ":")]);
+    const insert = [iptablesProgram(block), ...table === "filter" ? [] : ["-t", table], "-I", chain];
+    return matches.map((match) => commandLine`${insert} ${match} -j ACCEPT`);
   });
 }
 
 function ufwCommands(blocks: readonly Block[]): string[] {
   return blocks.flatMap((block) => {
     const { hook, opening, protocol, zone } = block;
-    const ufw = hook === "forward" ? "ufw route" : "ufw";
+    const route = hook === "forward" ? ["route"] : [];
     const rules = opening === "port"
-      ? [`allow ${hook === "output" ? "out " : ""}${rangeOf(block, ":")}/${protocol}`]
-      : directionsOf(block).map((direction) => `allow ${direction} on ${INTERFACE_PREFIX}+`);
+      ? [[...hook === "output" ? ["out"] : [], `${rangeOf(block, ":")}/${protocol}`]]
+      : directionsOf(block).map((direction) => [direction, "on", `${INTERFACE_PREFIX}+`]);
     // If one of the operator's own ufw rules denies the traffic, the new rule must be prepended. But ufw
     // skips the prepend if a rule for the same traffic exists, even a deny rule. So first add the allow rule,
     // which replaces such a rule, then delete it, and then prepend it.
-    const steps = zone === "user" ? ["", "delete ", "prepend "] : [""];
-    return rules.map((rule) => steps.map((step) => `${ufw} ${step}${rule}`).join(" && "));
+    const steps = zone === "user" ? [[], ["delete"], ["prepend"]] : [[]];
+    return rules.map((rule) =>
+      steps.map((step) => commandLine`ufw ${route} ${step} allow ${rule}`).join(" && ")
+    );
   });
 }
 
 function firewalldCommands(blocks: readonly Block[]): string[] {
   const changes = blocks.map((block) =>
     block.opening === "port"
-      ? `${block.zone && `--zone=${block.zone} `}--add-port=${rangeOf(block, "-")}/${block.protocol}`
-      : `--zone=trusted --add-interface=${INTERFACE_PREFIX}+`
+      ? [...block.zone ? [`--zone=${block.zone}`] : [], `--add-port=${rangeOf(block, "-")}/${block.protocol}`]
+      : ["--zone=trusted", `--add-interface=${INTERFACE_PREFIX}+`]
   );
-  return [...changes.map((change) => `firewall-cmd --permanent ${change}`), "firewall-cmd --reload"];
+  return [
+    ...changes.map((change) => commandLine`firewall-cmd --permanent ${change}`),
+    "firewall-cmd --reload",
+  ];
 }
 
 function iptablesProgram({ tool, family }: Pick<Block, "tool" | "family">): string {

@@ -1,6 +1,7 @@
 import { isIPv6 } from "node:net";
 import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { commandLine } from "../../lib/wording/command_line.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Commands } from "./commands.ts";
 import { type Link, subnetsOf, type TunnelDriver, type TunnelPeer, type TunnelPlan } from "./contract.ts";
@@ -148,10 +149,12 @@ export class WireGuard implements TunnelDriver {
   #require(packages: Record<string, string>): void {
     const missing = Object.keys(packages).filter((name) => !this.#options.hasProgram(name));
     if (missing.length === 0) return;
-    const names = missing.map((name) => packages[name]).join(" ");
+    const names = missing.map((name) => packages[name]);
     throw new RuntimeError(
       "precondition",
-      `this machine lacks ${missing.join(" and ")}; run "apt-get install --no-install-recommends ${names}"`,
+      `this machine lacks ${
+        missing.join(" and ")
+      }; run "${commandLine`apt-get install --no-install-recommends ${names}`}"`,
     );
   }
 }

@@ -1,6 +1,6 @@
 /** Part of `make test-long NAME=recovery`: a covered project with real PostgreSQL outlives its owner's chores, its home and its cluster. */
 import assert from "node:assert/strict";
-import { shellWord } from "../../../runtime/lib/text.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { FAILS } from "../../../runtime/managed_directories/testing.ts";
 import { boot, failWithLogs, untilProtected } from "../../e2e/site/machines.ts";
 import { invocation } from "../../e2e/support/deno_args.ts";
@@ -212,7 +212,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
 
 /** Runs root's commands on a machine, and returns their output. Throws it at the first one that fails. */
 async function typed({ agent }: DiskNode, script: string): Promise<string> {
-  const program = invocation([]).flat().map(shellWord).join(" ");
+  const program = commandLine`${invocation([]).flat()}`;
   const { code, stdout, stderr } = await agent.host.runCommand({
     program: "bash",
     args: ["-ec", `hypercore() { (cd . && ${program} "$@"); }\n${script}`],

@@ -1,5 +1,6 @@
 import { useState } from "preact/hooks";
 import type { AppMoment } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
@@ -51,7 +52,8 @@ export function AppBackups({ application }: { application: string }) {
       </p>)}
       {value?.hasOffsiteTarget && (
         <p>
-          <code>hypercore backup list {application} --offsite</code> lists its offsite backups.
+          <code>{commandLine`hypercore backup list ${application} --offsite`}</code>{" "}
+          lists its offsite backups.
         </p>
       )}
       <ol class="revisions">

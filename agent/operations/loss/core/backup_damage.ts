@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { Finding } from "./finding.ts";
 import { backupCommand, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
@@ -21,7 +22,7 @@ export function damagedBackups(snapshot: Snapshot): Finding[] {
       const others = volume.places.filter(({ damage }) => !damage?.problem);
       const last = others.length > 0
         ? `it also has backups on ${someOf(others.map(({ nodeId }) => nodeName(snapshot, nodeId)))}`
-        : `if the cause stays, delete all its backups with "hypercore volume remove --backups ${subject}", and make a new one`;
+        : `if the cause stays, delete all its backups with "${commandLine`hypercore volume remove --backups ${subject}`}", and make a new one`;
       return {
         ...line,
         text: `its backups on ${failed.node} may be damaged, and cannot be repaired: ${failed.problem}`,

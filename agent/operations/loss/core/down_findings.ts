@@ -5,6 +5,7 @@
  * @module
  */
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { mergeSentences, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
@@ -101,7 +102,8 @@ function wordingOf(name: string, sentences: readonly string[]): Pick<Finding, "t
   const causes = mergeSentences(sentences);
   const reasons = new Set(sentences.map((text) => withoutVolumes(text.replace(/^\S+ /, ""))));
   const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
-  const remedy = `look for the cause with "hypercore apps ${name}" and "hypercore logs ${name}"`;
+  const remedy =
+    `look for the cause with "${commandLine`hypercore apps ${name}`}" and "${commandLine`hypercore logs ${name}`}"`;
   const summary = {
     text: `it has a service that ${[...reasons].slice(0, MAX_CAUSES).join("; or ")}`,
     remedy: `look for the cause with "hypercore apps APP" and "hypercore logs APP"`,
@@ -113,7 +115,8 @@ function ofWorkload(instance: ListedInstance): Finding[] {
   if (!instance.isLive || !shouldServe(instance)) return [];
   if (isKnownToServe(instance) && !failsToWake(instance.workload)) return [];
   const subject = instance.workload.sourceRequest!.name || instance.workload.id;
-  const remedy = `look for the cause with "hypercore inspect ${subject}" and "hypercore logs ${subject}"`;
+  const remedy =
+    `look for the cause with "${commandLine`hypercore inspect ${subject}`}" and "${commandLine`hypercore logs ${subject}`}"`;
   if (isOnlyUnhealthy(instance)) {
     return [{
       ...UNHEALTHY,

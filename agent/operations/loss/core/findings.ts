@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { divergedFrom, divergedName } from "../../../../runtime/volumes/names.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
@@ -580,8 +581,8 @@ function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string
   // volume's data and delete the diverged copy. But a volume with fewer than its minimum number of copies is
   // not mounted and cannot be checked, so suggest lowering the minimum in that case.
   const last = copies.length < minCopiesOf(register)
-    ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
-    : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
+    ? `continue with fewer copies by running "${commandLine`hypercore volume set ${register.name} --min-copies ${copies.length}`}"`
+    : `check the data and delete the diverged copy with "${commandLine`hypercore volume remove ${kept.name}`}"`;
   return `a new copy needs free space, so choose: free up space on ${kept.holderName}, add a node, or ${last}`;
 }
 
@@ -597,7 +598,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
     const found: Finding[] = [];
     if (restoredAtMs > 0) {
       const remedy =
-        `find out which data is missing in the application, and enter it again if you can. Then run "hypercore volume acknowledge ${subject}" to clear this warning`;
+        `find out which data is missing in the application, and enter it again if you can. Then run "${commandLine`hypercore volume acknowledge ${subject}`}" to clear this warning`;
       found.push({
         status: "warning",
         topic: "restore",
@@ -658,7 +659,8 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         topic: "volume",
         subject,
         text: "it was set aside, and no workload uses it",
-        remedy: `once you no longer need its data, delete it with "hypercore volume remove ${subject}"`,
+        remedy:
+          `once you no longer need its data, delete it with "${commandLine`hypercore volume remove ${subject}`}"`,
       });
     } else if (isAtRisk) {
       found.push({
@@ -670,7 +672,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
           nodeName(snapshot, holder)
         } died; no workload uses it`,
         remedy:
-          `run "hypercore volume backup ${subject}", or delete the volume and its data with "hypercore volume remove ${subject}"`,
+          `run "${commandLine`hypercore volume backup ${subject}`}", or delete the volume and its data with "${commandLine`hypercore volume remove ${subject}`}"`,
       });
     }
     return found;

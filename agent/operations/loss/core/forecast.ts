@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isServing } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
@@ -198,10 +199,10 @@ export class Forecast {
     if (unsaved.length > 0) {
       const { nowMs, offsite } = this.#snapshot;
       const maxLossMs = Math.max(offsite!.everyMs, ...unsaved.map(({ offsiteAtMs }) => nowMs - offsiteAtMs!));
-      const command = this.#live.length === 1 ? "backup recover" : "node lost";
+      const command = this.#live.length === 1 ? "hypercore backup recover" : "hypercore node lost";
       const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
       const remedy =
-        `if the node is ever lost for good, run "hypercore ${command}" on another machine, which discards the writes since that backup`;
+        `if the node is ever lost for good, run "${command}" on another machine, which discards the writes since that backup`;
       return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
     }
     if (volumes.length === 0) {
@@ -296,10 +297,10 @@ export class Forecast {
     }
     const needsTarget = this.#live.length === 1 && this.#snapshot.offsite === undefined;
     const first = needsTarget ? '"hypercore backup offsite set TARGET", and ' : "";
-    const flag = lacksCopies && request.backup === undefined
-      ? "--backup every=1h"
-      : `--include-folder ${paths[0]}`;
-    return { reason, remedy: `run ${first}"hypercore up ${flag}" as root in the project's directory` };
+    const command = lacksCopies && request.backup === undefined
+      ? "hypercore up --backup every=1h"
+      : commandLine`hypercore up --include-folder ${paths[0]}`;
+    return { reason, remedy: `run ${first}"${command}" as root in the project's directory` };
   }
 
   #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Blocker {
@@ -312,8 +313,8 @@ export class Forecast {
       };
     }
     const remedy = this.#live.length === 1
-      ? `add a node, which can store backups, or run "hypercore backup offsite ${
-        this.#snapshot.offsite ? "backup" : "set TARGET"
+      ? `add a node, which can store backups, or run "${
+        this.#snapshot.offsite ? "hypercore backup offsite backup" : "hypercore backup offsite set TARGET"
       }"`
       : state.sourceRequest!.backup !== undefined
       ? `wait for its next backup, or run "${backupCommand(request, name)}"`
@@ -432,9 +433,10 @@ export class Forecast {
       ...inBothTenses((are) =>
         `too few nodes ${are} left for the ${count} copies that min_copies of volume ${name} requires`
       ),
-      remedy: `add a node that can store a copy, or run "hypercore volume set ${name} --min-copies ${
-        count - 1
-      }"`,
+      remedy:
+        `add a node that can store a copy, or run "${commandLine`hypercore volume set ${name} --min-copies ${
+          count - 1
+        }`}"`,
       blamed: able.length + this.#unreachableIds.length >= count ? this.#unreachableIds : [],
     };
   }
@@ -545,7 +547,7 @@ function noMirror({ request }: WorkloadInfo): Blocker {
   if (request.replica !== undefined) return { reason, remedy: lost };
   const anonymous = requestedVolumes(request).find(isAnonymous);
   if (anonymous !== undefined) {
-    const copy = `"hypercore volume export ${anonymous} | hypercore volume import NAME"`;
+    const copy = `"${commandLine`hypercore volume export ${anonymous} | hypercore volume import NAME`}"`;
     return {
       reason,
       remedy:
@@ -555,7 +557,8 @@ function noMirror({ request }: WorkloadInfo): Blocker {
   const [name] = requestedVolumes(request);
   return {
     reason,
-    remedy: `with three nodes or more, run "hypercore volume set ${name} --copies 2"; ${lost}`,
+    remedy:
+      `with three nodes or more, run "${commandLine`hypercore volume set ${name} --copies 2`}"; ${lost}`,
   };
 }
 

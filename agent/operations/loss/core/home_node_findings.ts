@@ -1,5 +1,6 @@
 import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { homeDirectoryText } from "../../../spec/home/home_text.ts";
 import type { ManagingNode } from "../../../storage/volumes/home_node_records.ts";
 import type { Finding } from "./finding.ts";
@@ -45,7 +46,7 @@ export function formerHomeNodeFinding(
       someOf(folders.map(({ path }) => path))
     } fails there`,
     remedy: `as root on ${node}, ${checkout} makes ${node} the home node again. Or ` +
-      `"hypercore volume remove ${folders[0].path}" frees that path, and deletes no data`,
+      `"${commandLine`hypercore volume remove ${folders[0].path}`}" frees that path, and deletes no data`,
   };
 }
 
@@ -61,7 +62,7 @@ export function keptDataFinding(application: string, volumes: readonly Inventory
     subject: application,
     text: `it is not deployed, and keeps its data: ${someOf(places)}`,
     remedy:
-      `"hypercore up" in its directory starts it, and "hypercore remove --purge ${application}" deletes all its data`,
+      `"hypercore up" in its directory starts it, and "${commandLine`hypercore remove --purge ${application}`}" deletes all its data`,
   };
 }
 

@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { FITNESS, holderAmong } from "../../../network/ingress/core/election.ts";
 import {
   candidatesFor,
@@ -66,9 +67,8 @@ function electionFinding(
   const live = all.filter(({ isLive }) => isLive);
   const holder = holderAmong(live);
   const isCommand = subject === COMMAND;
-  const [does, flag] = isCommand
-    ? ["runs", "--entry-command FILE"]
-    : ["holds", `--floating-address ${subject}`];
+  const does = isCommand ? "runs" : "holds";
+  const flag = isCommand ? ["--entry-command", "FILE"] : ["--floating-address", subject];
   const line = { topic: "entry", subject };
   const state = `${holder?.name ?? "no node"} ${does} it`;
   const failing = live.filter(({ problem }) => problem !== undefined);
@@ -105,7 +105,7 @@ function electionFinding(
     text: `${state}, and no other node can take over`,
     remedy: absent.length > 0
       ? `start or repair ${someOf(absent)}`
-      : `run "hypercore install ${flag}" on the other nodes`,
+      : `run "${commandLine`hypercore install ${flag}`}" on the other nodes`,
   };
 }
 

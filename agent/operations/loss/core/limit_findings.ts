@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { givenSize } from "../../../storage/mirrors/core/mirror_settings.ts";
 import { formatSize, reserveOf } from "../../../../runtime/disk_level.ts";
 import { MAX_JOURNAL_BYTES } from "../../../../runtime/mirror/contract.ts";
@@ -121,7 +122,8 @@ function deletedFiles(
       : [],
     ...asksForSnapshots ? ['deploy without the volume setting "snapshots" for now'] : [],
     `run ${
-      renewal(register, [...group.values()]).map((args) => `"hypercore volume set ${args}"`).join(" and ")
+      renewal(register, [...group.values()]).map((args) => `"${commandLine`hypercore volume set ${args}`}"`)
+        .join(" and ")
     }`,
   ];
   return [{
@@ -160,23 +162,23 @@ function groupOf(register: Register, { workloads }: Snapshot) {
  * commands first convert the volumes to plain directories, and then to new disk images with the same
  * settings.
  */
-function renewal(register: Register, group: readonly Register[]): string[] {
+function renewal(register: Register, group: readonly Register[]): string[][] {
   const { snapshots } = register.mirroring!;
   const minCopies = explicitMinimumOf(register.mirroring);
-  const plain = [register.name, "--copies 1"];
-  const image = [register.name, `--copies ${chosenCopiesOf(register.mirroring)}`];
+  const plain = [register.name, "--copies", "1"];
+  const image = [register.name, "--copies", String(chosenCopiesOf(register.mirroring))];
   if (snapshots) {
     plain.push("--no-snapshots");
     image.push("--snapshots");
   }
-  if (minCopies > 1) plain.push("--min-copies 1");
-  if (minCopies > 0) image.push(`--min-copies ${minCopies}`);
+  if (minCopies > 1) plain.push("--min-copies", "1");
+  if (minCopies > 0) image.push("--min-copies", String(minCopies));
   const commands = [plain, image];
   for (const { name, mirroring } of group) {
     if (mirroring === undefined || givenSize(mirroring) === 0) continue;
-    const size = `--size ${Math.ceil(givenSize(mirroring) / 2 ** 20)}m`;
-    if (name === register.name) image.push(size);
-    else commands.push([name, size]);
+    const size = ["--size", `${Math.ceil(givenSize(mirroring) / 2 ** 20)}m`];
+    if (name === register.name) image.push(...size);
+    else commands.push([name, ...size]);
   }
-  return commands.map((words) => words.join(" "));
+  return commands;
 }

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { RECOVERED_WRITER } from "../../../cluster/records/core/record.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
@@ -48,7 +49,9 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
     const expiry = nowMs < endMs
       ? `expires in ${durationText(endMs - nowMs)}`
       : `expired ${durationText(nowMs - endMs)} ago`;
-    const retry = used ? `run "hypercore certificates renew ${name}"` : "wait for the next attempt";
+    const retry = used
+      ? `run "${commandLine`hypercore certificates renew ${name}`}"`
+      : "wait for the next attempt";
     return [{
       status: nowMs < endMs ? "warning" : "critical",
       topic: "certificate",
@@ -94,8 +97,8 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
       text: `it has quarantined settings: they ${origin}, and have no effect until you confirm them: ${
         names.join(", ")
       }${more}`,
-      remedy: `see "hypercore node review ${node}"; ` +
-        `${condition}, run "hypercore node confirm ${node}"`,
+      remedy: `see "${commandLine`hypercore node review ${node}`}"; ` +
+        `${condition}, run "${commandLine`hypercore node confirm ${node}`}"`,
     };
   });
 }
@@ -124,7 +127,8 @@ function failureOf(
     const age = durationText(last.settledMs - dueOf(running));
     return {
       text: `its runs are skipped, because ${name} is still running after ${age}`,
-      remedy: `see "hypercore logs ${name}", and stop it with "hypercore stop ${name}"`,
+      remedy:
+        `see "${commandLine`hypercore logs ${name}`}", and stop it with "${commandLine`hypercore stop ${name}`}"`,
     };
   }
   const ended = runs.filter(({ workload }) => hasEnded(workload));
@@ -139,6 +143,6 @@ function failureOf(
   const { exitCode } = newest.workload;
   return {
     text: `its runs keep failing${exitCode ? `; the last one exited with code ${exitCode}` : ""}`,
-    remedy: `see "hypercore logs ${nameOf(newest)}", and ${remedy}`,
+    remedy: `see "${commandLine`hypercore logs ${nameOf(newest)}`}", and ${remedy}`,
   };
 }

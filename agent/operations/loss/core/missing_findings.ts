@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { hasImage } from "../../../storage/volumes/core/mirroring.ts";
 import type { Finding } from "./finding.ts";
 import type { Snapshot } from "./snapshot.ts";
@@ -22,7 +23,7 @@ export function missingFindings({ nodes, volumes, nowMs }: Snapshot): Finding[] 
       subject: name,
       text: `its data is missing on ${node.name}`,
       remedy: `if a disk of ${node.name} is not mounted, mount it. ` +
-        `Otherwise run "hypercore volume remove --lost ${name}", which discards the missing data, and restore a backup`,
+        `Otherwise run "${commandLine`hypercore volume remove --lost ${name}`}", which discards the missing data, and restore a backup`,
     };
   });
 }

@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { replacedText } from "../../../spec/home/replaced_mounts.ts";
 import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
@@ -14,7 +15,9 @@ export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "wo
     const own = node?.probe?.replacedMounts.filter(({ workloadId }) => workloadId === workload.state.id) ??
       [];
     const service = workload.request.replica?.service;
-    const command = service ? '"hypercore up" in its directory' : `"hypercore restart ${workload.name}"`;
+    const command = service
+      ? '"hypercore up" in its directory'
+      : `"${commandLine`hypercore restart ${workload.name}`}"`;
     return own.map(({ mount }): Finding => ({
       status: "warning",
       topic: "mount",

@@ -1,3 +1,4 @@
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { pendingMoveSentences, withPendingMoves } from "../../../cluster/state/core/pending_move_text.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import type { Finding } from "./finding.ts";
@@ -27,8 +28,8 @@ export function moveFindings(instances: readonly ListedInstance[]): Finding[] {
 function remedyOf(cause: string, nodeName: string): string {
   switch (cause) {
     case "drain":
-      return `correct the cause and run "hypercore node drain ${nodeName}" again, ` +
-        `or cancel the drain with "hypercore node uncordon ${nodeName}"`;
+      return `correct the cause and run "${commandLine`hypercore node drain ${nodeName}`}" again, ` +
+        `or cancel the drain with "${commandLine`hypercore node uncordon ${nodeName}`}"`;
     case "failed-starts":
       return `correct the cause on ${nodeName}, or on another node that has a copy of the volumes`;
     case "failing-volume":

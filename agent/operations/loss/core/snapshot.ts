@@ -6,6 +6,7 @@
 import type { BackupDamage } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NodeProbe } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { divergedFrom, endsWithTime } from "../../../../runtime/volumes/names.ts";
 import type { Headcount } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
@@ -267,7 +268,9 @@ export function nodeName({ nodes }: Pick<Snapshot, "nodes">, id: string): string
 
 /** Returns the command that backs up a workload's volume. `restore` of an application needs a backup of all its volumes. */
 export function backupCommand({ replica }: Pick<WorkloadInfo["request"], "replica">, volume: string): string {
-  return replica ? `hypercore backup ${replica.application}` : `hypercore volume backup ${volume}`;
+  return replica
+    ? commandLine`hypercore backup ${replica.application}`
+    : commandLine`hypercore volume backup ${volume}`;
 }
 
 /** Formats a duration, rounded up: `45s`, `15m`, `26h`, `9d`. */

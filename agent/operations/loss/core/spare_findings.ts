@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { featureLevelOf, SPARE_LEVEL } from "../../../cluster/state/core/upgrades.ts";
 import { copiesOf, mirrorProblem } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
@@ -55,5 +56,5 @@ export function spareDecision({ nodes }: Snapshot, register: Register): string |
 
 function choices(name: string): string {
   return "choose: add a node that stores data, free up disk space, " +
-    `or accept the risk of one copy with "hypercore volume set ${name} --min-copies 1"`;
+    `or accept the risk of one copy with "${commandLine`hypercore volume set ${name} --min-copies 1`}"`;
 }

@@ -1,4 +1,5 @@
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isPrivateAddress, SNAT_ADDRESS } from "../../../../runtime/network/private_address.ts";
 import { isRoutable } from "../../../cluster/state/core/instances.ts";
 import { holderAmong } from "../../../network/ingress/core/election.ts";
@@ -136,7 +137,7 @@ function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Clu
  */
 function placementAdvice({ name, hosts, workload, cluster }: ServiceContext, target: NodeInfo): string {
   const home = homeOf(workload, cluster);
-  const moveTo = (node: NodeInfo) => `run "hypercore move ${name} --to ${node.name}"`;
+  const moveTo = (node: NodeInfo) => `run "${commandLine`hypercore move ${name} --to ${node.name}`}"`;
   if (home === undefined || home.node === target) return moveTo(target);
   if (!hosts.includes(home.node)) return `${moveTo(home.node)} once that node, its home node, is healthy`;
   return home.isTied

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
@@ -263,7 +264,8 @@ function tieOf(
   if (stoppedMember !== undefined) {
     return {
       reason: `${stoppedMember}, another member of its stateful set, is stopped`,
-      remedy: `start ${stoppedMember}, or run "hypercore move ${name}" if both may be down at once`,
+      remedy:
+        `start ${stoppedMember}, or run "${commandLine`hypercore move ${name}`}" if both may be down at once`,
     };
   }
   // A workload that is pinned to this node with `--node` and is not running, such as a scheduled job, blocks
@@ -277,7 +279,7 @@ function tieOf(
 function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: PlanContext): void {
   for (const { name } of own.volumes.filter(({ isMissing }) => isMissing)) {
     obstacles.push(
-      `the data of volume ${name} is missing; "hypercore volume remove --lost ${name}" discards that data`,
+      `the data of volume ${name} is missing; "${commandLine`hypercore volume remove --lost ${name}`}" discards that data`,
     );
   }
   for (const { register, register: { name } } of snapshot.volumes) {
@@ -297,7 +299,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
     } else {
       obstacles.push(
         `volume ${name} needs ${chosen} copies, but only ${able} of the other nodes can store one${why}; ` +
-          `add a node, or delete a copy with "hypercore volume set ${name} --copies N"`,
+          `add a node, or delete a copy with "${commandLine`hypercore volume set ${name} --copies N`}"`,
       );
     }
   }
@@ -306,7 +308,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   );
   for (const name of others.length === 1 ? existing : []) {
     obstacles.push(
-      `the backups of volume ${name} must be stored on a second node, but only one node would remain; add a node, or delete them with "hypercore volume remove --backups ${name}"`,
+      `the backups of volume ${name} must be stored on a second node, but only one node would remain; add a node, or delete them with "${commandLine`hypercore volume remove --backups ${name}`}"`,
     );
   }
   for (const { name } of own.backups) changes.push(`the backups of volume ${name} move to another node`);
@@ -314,7 +316,7 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   for (const name of new Set(own.images.map(({ imageRef }) => imageRef))) {
     if (isRunnable) changes.push(`image ${name} is kept on another node`);
     else {obstacles.push(
-        `no other node has the CPU architecture of image ${name}; add such a node, or delete the image with "hypercore image remove ${name}" on ${self.name}`,
+        `no other node has the CPU architecture of image ${name}; add such a node, or delete the image with "${commandLine`hypercore image remove ${name}`}" on ${self.name}`,
       );}
   }
 }

@@ -1,5 +1,6 @@
 import type { BackupContext } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { isPartial } from "../../../cluster/state/core/revision_key.ts";
@@ -199,7 +200,7 @@ export class AppRestores {
     if (problem !== undefined) throw refusal(action, "unavailable", problem + otherWay);
     if (restorePoint.isLost) {
       const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
-        `use --at to choose another one from "hypercore backup list ${application}"`;
+        `use --at to choose another one from "${commandLine`hypercore backup list ${application}`}"`;
       throw refusal(action, "precondition", reason + otherWay);
     }
     return { restorePoint, earlier: restorePoints.slice(0, index) };
@@ -269,7 +270,7 @@ export class AppRestores {
       await stopped.undo().catch((cause) => {
         const message = `${
           reasonOf(error)
-        }. Some services are still stopped; run "hypercore start ${application}"`;
+        }. Some services are still stopped; run "${commandLine`hypercore start ${application}`}"`;
         throw new RuntimeError("failed", message, { cause });
       });
       throw error;
@@ -320,14 +321,13 @@ export class AppRestores {
   #nodeAdvice({ deleted, contexts, restorePoint }: RestorePlan, { application, isOffsite }: Run): string[] {
     const { core, registers } = this.#options;
     if (core.nodes().length === 1) return [];
-    const at = new Date(restorePoint.atMs).toISOString();
-    const again = `hypercore backup restore ${application}${isOffsite ? " --offsite" : ""} --at ${at}`;
+    const again = restoreCommand(application, { isOffsite, atMs: restorePoint.atMs });
     return deleted.flatMap(({ id, name }) =>
       registers.records.holders(name).filter(({ nodeId }) => nodeId !== contexts.get(id)?.nodeId).map((
         { nodeName },
       ) =>
         `${name} may have been on another node than ${nodeName}. If "hypercore up" is rejected for that reason, ` +
-        `delete the restored data with "hypercore volume remove ${name}", and then run "hypercore up" and "${again}"`
+        `delete the restored data with "${commandLine`hypercore volume remove ${name}`}", and then run "hypercore up" and "${again}"`
       )
     );
   }
@@ -346,7 +346,7 @@ export class AppRestores {
       // started again.
       const matching = stoppedBefore.filter((name) => !differing.some(({ service }) => service === name));
       const starts = matching.map((name) =>
-        `${name} is still stopped. Start it with: hypercore start ${application}/${name}`
+        `${name} is still stopped. Start it with: ${commandLine`hypercore start ${application}/${name}`}`
       );
       if (differing.length === 0) return starts;
       const revision = store.revisions(application).find(({ key, value }) => {
@@ -366,9 +366,9 @@ export class AppRestores {
     const absent = [...lastTimes].filter(([name]) => registers.records.holders(name).length === 0).map((
       [name, atMs],
     ) =>
-      `${name} was deleted before this backup. To get it back: hypercore backup restore ${application}${
-        isOffsite ? " --offsite" : ""
-      } --at ${new Date(atMs).toISOString()}`
+      `${name} was deleted before this backup. To get it back: ${
+        restoreCommand(application, { isOffsite, atMs })
+      }`
     );
     const differing = imagesBefore.filter((image) => !isRecorded(image, recorded));
     return [...absent, ...downAdvice(application, { recorded, differing })];
@@ -382,7 +382,15 @@ function noRestorePoint(
   const kind = isOffsite ? "offsite backup" : "backup";
   return oldest === undefined
     ? `it has no ${kind} of its volumes from a single point in time; ` +
-      `"hypercore backup ${isOffsite ? "offsite backup" : name}" makes one`
+      `"${commandLine`hypercore backup ${isOffsite ? ["offsite", "backup"] : name}`}" makes one`
     : `its oldest ${kind} is from ${new Date(oldest.atMs).toISOString()}; ` +
-      `"hypercore backup list ${name}${isOffsite ? " --offsite" : ""}" lists them`;
+      `"${commandLine`hypercore backup list ${name} ${isOffsite ? "--offsite" : []}`}" lists them`;
+}
+
+function restoreCommand(
+  application: string,
+  { isOffsite, atMs }: { isOffsite: boolean; atMs: number },
+): string {
+  const flags = [...isOffsite ? ["--offsite"] : [], "--at", new Date(atMs).toISOString()];
+  return commandLine`hypercore backup restore ${application} ${flags}`;
 }

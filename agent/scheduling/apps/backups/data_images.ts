@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { DataImagesSchema, type ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
@@ -122,7 +123,7 @@ export class DataImages {
     if (service === undefined) return;
     const reason =
       `a restore has left "${service}" stopped, because the backup was made with another image. ` +
-      `Deploy the earlier image with "hypercore up", or run "hypercore start ${application}/${service}" to start the present one`;
+      `Deploy the earlier image with "hypercore up", or run "${commandLine`hypercore start ${application}/${service}`}" to start the present one`;
     throw refusal(action, "precondition", reason);
   }
 

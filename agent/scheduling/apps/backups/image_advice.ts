@@ -3,6 +3,7 @@
  * continue. Performs no I/O.
  */
 
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { versionName } from "../../../storage/images/image_records.ts";
 import { imageNames, type RunImage } from "../core/image_versions.ts";
 
@@ -27,17 +28,21 @@ export function stoppedAdvice(
   if (!earlier.some((image) => hasSameTag(image, differing))) {
     ways.push("To run the earlier version, make sure that the Compose file names it, and run: hypercore up");
   } else if (revision !== undefined) {
-    ways.push(`To run the earlier version: hypercore rollback ${application} ${revision}`);
+    ways.push(`To run the earlier version: ${commandLine`hypercore rollback ${application} ${revision}`}`);
   } else {
     for (const { service, imageRef, digest } of earlier) {
       const image = digest === "" ? imageRef : versionName(imageRef, digest);
       ways.push(
-        `To run the earlier version of ${service}: hypercore update ${application}/${service} --image ${image}`,
+        `To run the earlier version of ${service}: ${commandLine`hypercore update ${application}/${service} --image ${image}`}`,
       );
     }
   }
-  const names = differing.map(({ service }) => `${application}/${service}`).join(" ");
-  return [...reasons, ...ways, `To run the present version on the restored data: hypercore start ${names}`];
+  const names = differing.map(({ service }) => `${application}/${service}`);
+  return [
+    ...reasons,
+    ...ways,
+    `To run the present version on the restored data: ${commandLine`hypercore start ${names}`}`,
+  ];
 }
 
 /**

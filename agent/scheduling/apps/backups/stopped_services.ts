@@ -1,4 +1,5 @@
 import { allDone } from "../../../../runtime/lib/async.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import type { OnBehalf } from "../../../rpc/principal.ts";
@@ -81,7 +82,7 @@ export class StoppedServices {
       if (active.length === 0) break;
       if (performance.now() > (endMs ?? Infinity)) {
         const reason = `"${active[0].service}" has another image than the backup, and has not stopped; ` +
-          `run "hypercore stop ${this.#application}", and repeat the restore`;
+          `run "${commandLine`hypercore stop ${this.#application}`}", and repeat the restore`;
         throw refusal(action, "unavailable", reason);
       }
       const running = active.flatMap(({ instance }) => instance ?? [])

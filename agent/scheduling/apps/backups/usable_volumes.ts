@@ -1,5 +1,6 @@
 /** Inputs for the checks that run on an application's volumes before a backup or restore. */
 
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import { commonDirectory, dataPaths } from "../../../spec/directories.ts";
@@ -77,7 +78,8 @@ export function requireNoSharers(
     );
     const used = directory?.path ?? mounted.at(0);
     if (used === undefined || owner === application) continue;
-    const ways = `first run "hypercore stop ${owner}", or fetch single files with "hypercore cp --at"`;
+    const ways =
+      `first run "${commandLine`hypercore stop ${owner}`}", or fetch single files with "hypercore cp --at"`;
     throw refusal(
       action,
       "precondition",

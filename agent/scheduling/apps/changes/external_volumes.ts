@@ -1,6 +1,7 @@
 /** Keeps a service from starting on an empty volume in place of an external one that does not exist. */
 
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeCluster } from "../../../storage/volumes/volume_copies.ts";
@@ -53,7 +54,8 @@ function problemOf(
   if (isGlobal) {
     return 'but a global service gets a new volume on each node; remove "external" from the volume';
   }
-  const inDocker = `"$(docker volume inspect -f '{{.Mountpoint}}' ${name})"`;
-  return `which the cluster does not have. Correct the name, or create an empty volume with "hypercore volume create ${name}". ` +
-    `If Docker has the volume, copy it instead, as root: tar --numeric-owner -C ${inDocker} -c . | hypercore volume import ${name}`;
+  const copy =
+    commandLine`tar --numeric-owner -C "$(docker volume inspect -f '{{.Mountpoint}}' ${name})" -c . | hypercore volume import ${name}`;
+  return `which the cluster does not have. Correct the name, or create an empty volume with "${commandLine`hypercore volume create ${name}`}". ` +
+    `If Docker has the volume, copy it instead, as root: ${copy}`;
 }

@@ -6,6 +6,7 @@ import {
   type Content,
   type Service,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
 import { checkHostRole, checkPinnedImage } from "../../../spec/host/host_privileges.ts";
 import { runsOnce } from "../../../spec/restart_policy.ts";
@@ -113,7 +114,7 @@ export function nextRevision(
     ) {
       const service = `${name}/${release.service!.name}`;
       const reason =
-        `this would start ${service}, which is not active in these files; first run "hypercore rm ${service}"`;
+        `this would start ${service}, which is not active in these files; first run "${commandLine`hypercore rm ${service}`}"`;
       throw refusal(`deploy "${name}"`, "precondition", reason);
     }
     const isChanged = isStarted || changesTemplate(release, earlier);

@@ -4,6 +4,7 @@ import {
   BackupPolicySchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isSamePolicy, parseBackup } from "../../../spec/backup_plan.ts";
 import { pinnedDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
@@ -108,7 +109,7 @@ export function joinProblem(
     const user = running.find(({ volumes }) => volumes.includes(apart));
     const remedy = user === undefined
       ? `deploy them in separate services first, and bring them together with "hypercore move"`
-      : `first run "hypercore move ${user.name} --to ${to}"`;
+      : `first run "${commandLine`hypercore move ${user.name} --to ${to}`}"`;
     return `volumes "${first}" on node "${to}" and "${apart}" on node "${from}" must be on one node for the services that share them; ${remedy}`;
   }
 }

@@ -9,6 +9,7 @@ import {
   type SharedVolume,
   SharedVolumeSchema,
 } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { namedNode, overlaps } from "../../../spec/directories.ts";
 import type { Home } from "../../../storage/volumes/home_node_records.ts";
@@ -66,7 +67,8 @@ export class AppHomeNodes {
     const home = homes.nodeOf(application);
     if (home === undefined || home.isLost || core.unreachable([home.nodeId]).length > 0) return [];
     return home.groups.filter(({ isAway, isCovered }) => isAway && !isCovered).map((group) => {
-      const failbackAdvice = `"hypercore move ${application}/${group.name} --to ${home.node}"`;
+      const failbackAdvice =
+        `"${commandLine`hypercore move ${application}/${group.name} --to ${home.node}`}"`;
       const time = homes.isMovedAway({ home, group })
         ? `with ${failbackAdvice}`
         : returnText(group, failbackAdvice);
@@ -153,7 +155,7 @@ export class AppHomeNodes {
     const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
     return service === undefined
       ? `${this.checkoutCommand(application)} as root on ${node}`
-      : `"hypercore move ${application}/${service.name}.1 --to ${node}"`;
+      : `"${commandLine`hypercore move ${application}/${service.name}.1 --to ${node}`}"`;
   }
 }
 

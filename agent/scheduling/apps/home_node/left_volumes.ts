@@ -1,6 +1,7 @@
 import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { HomeService } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { NO_TIMEOUT } from "../../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../../cluster/peer/network.ts";
@@ -184,7 +185,7 @@ export class LeftVolumes {
       if (home === undefined) return [];
       const services = [...new Set(slots.map(({ service }) => service.name))];
       const reason = `${services.join(" and ")} must follow ${home.application} to ${home.node}, with ` +
-        `volumes that are in use on ${used.holderName}; run "hypercore down ${application}" first`;
+        `volumes that are in use on ${used.holderName}; run "${commandLine`hypercore down ${application}`}" first`;
       throw refusal(action, "precondition", reason);
     }
     const moves: LeftGroup[] = [];

@@ -9,6 +9,7 @@ import {
   type ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HomeNode } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isVolumeName } from "../../../../runtime/volumes/names.ts";
 import { MAX_DIRECTORIES, withDirectoryVolumes } from "../../../spec/directory_volumes.ts";
 import { overlaps } from "../../../spec/directories.ts";
@@ -155,7 +156,7 @@ export function requireCurrentVolumes(
     if (application === own || name === undefined) continue;
     const reason =
       `"${application}" has migrated this volume back to Docker, so the data in the cluster is outdated; ` +
-      `run this project in Docker too, or delete the outdated data with "hypercore volume remove ${name}" and migrate both projects again with --from-docker`;
+      `run this project in Docker too, or delete the outdated data with "${commandLine`hypercore volume remove ${name}`}" and migrate both projects again with --from-docker`;
     throw refusal(`mount volume "${name}"`, "precondition", reason);
   }
 }

@@ -13,6 +13,7 @@ import {
   type MountSources,
   type VolumeOrigin,
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { denied, type Scope } from "../../../rpc/scope.ts";
 import {
   entryFor,
@@ -98,7 +99,7 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
 export function outdatedProblem(directories: AppFolders | undefined): string | undefined {
   const names = Object.keys(directories?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
-  const commands = names.map((name) => `hypercore volume remove ${name}`).join("; ");
+  const commands = names.map((name) => commandLine`hypercore volume remove ${name}`).join("; ");
   return 'it was migrated back to Docker, so its volumes here are outdated; repeat "down --to-docker" if that was interrupted, ' +
     `or else delete them with "${commands}", and deploy again, with --from-docker if Docker runs it`;
 }
@@ -238,7 +239,7 @@ function requireUnwrittenSeedPaths(
     `${mountName(busy[0])} writes to ${
       hostPathOf(busy[0].guard.mount!, folders)
     }, and would get a copy instead; ` +
-      `to take the data along, run "hypercore down ${application}", and then deploy from the directory that has it, ` +
+      `to take the data along, run "${commandLine`hypercore down ${application}`}", and then deploy from the directory that has it, ` +
       `with --no-in-place ${flagsFor(busy, "switch")}`,
   );
 }
@@ -252,9 +253,9 @@ function procedureText(changes: readonly SourceChange[], { application, folders 
   if (leaving.length === 0) return "";
   const commands = Array.from(
     new Set(leaving.map(({ guard }) => guard.mount!.source)),
-    (volume) => `"hypercore volume export ${volume} | tar -xp --numeric-owner -C NEW_DIR"`,
+    (volume) => `"${commandLine`hypercore volume export ${volume} | tar -xp --numeric-owner -C NEW_DIR`}"`,
   );
-  return `; to take the data along, first run "hypercore down ${application}" and ${
+  return `; to take the data along, first run "${commandLine`hypercore down ${application}`}" and ${
     commands.join(" and ")
   }, ` +
     "and replace the files at the path by those; --no-in-place deploys copies of the project's paths";

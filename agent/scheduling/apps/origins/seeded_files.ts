@@ -4,6 +4,7 @@
  */
 
 import { FilledFileService } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { inspectSeededFile } from "../../../../runtime/volumes/seed.ts";
 import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 import type { PeerNetwork } from "../../../cluster/peer/network.ts";
@@ -87,7 +88,9 @@ export async function checkEditedFiles(
       "precondition",
       `${local.path} has changed, and a service has written its copy; nothing is merged. ` +
         `Add ${flagsFor([local], "keep")} to keep using that copy, or fetch it with ` +
-        `"hypercore cp ${application}/${mountName(local)} FILE"; with :ro, each deploy replaces the file`,
+        `"${commandLine`hypercore cp ${application}/${
+          mountName(local)
+        } FILE`}"; with :ro, each deploy replaces the file`,
     );
   }));
   return [...new Set(warnings.flat())];

@@ -1,6 +1,7 @@
 import { posix } from "node:path";
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
@@ -58,7 +59,7 @@ export class DataHistory {
     });
     if (risks.length === 0 || acceptsLaterData || isDryRun) return risks;
     const message = `Cannot ${action}: ${risks.join("; ")}. ` +
-      `If you have a backup of the earlier data, restore it first with "hypercore backup restore ${application} --at TIME". ` +
+      `If you have a backup of the earlier data, restore it first with "${commandLine`hypercore backup restore ${application} --at TIME`}". ` +
       "Otherwise, accept the present data with --yes (in the API, acceptsLaterData)";
     throw new RuntimeError("precondition", message, { tag: "later-data" });
   }

@@ -1,5 +1,6 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../../runtime/image/reference.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { OnBehalf } from "../../../rpc/principal.ts";
 import { ownerOfImage } from "../../../storage/images/built_images.ts";
 import type { ImageRecords, NamedImage } from "../../../storage/images/image_records.ts";
@@ -101,7 +102,7 @@ export class LoadedImageChoice {
     if (latest.loadedBy === by || latest.rolledBackIn?.includes(application)) return;
     const builder = latest.loadedBy === undefined ? "another client" : `"${latest.loadedBy}"`;
     return `"${service.name}" keeps its build, although ${builder} has made a newer one; ` +
-      `to deploy that build, run "hypercore update ${application}/${service.name} --image ${imageRef}"`;
+      `to deploy that build, run "${commandLine`hypercore update ${application}/${service.name} --image ${imageRef}`}"`;
   }
 
   /**

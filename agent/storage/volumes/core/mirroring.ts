@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
 import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
@@ -124,7 +125,7 @@ export function hasMinCopies(register: Register): boolean {
  */
 export function shortage(register: Register, count: number): string {
   return `it has only ${count} of the ${minCopiesOf(register)} copies that min_copies requires; ` +
-    `bring a node back, add one, or run "hypercore volume set ${register.name} --min-copies ${count}"`;
+    `bring a node back, add one, or run "${commandLine`hypercore volume set ${register.name} --min-copies ${count}`}"`;
 }
 
 /** Returns the warning for a volume whose `min_copies` is lowered to `count`, because no more copies are possible. */
@@ -133,7 +134,7 @@ export function loweredWarning(register: Register, count: number): string {
   const before = minCopiesOf(register);
   const remedy = hasDefaultMinimum(register.mirroring)
     ? `add a node or free space, and it rises again once ${COPIES_WITH_SPARE} copies are in sync`
-    : `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
+    : `add nodes, then run "${commandLine`hypercore volume set ${name} --min-copies ${before}`}"`;
   return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ${remedy}`;
 }
 
@@ -248,8 +249,8 @@ export function overriddenCopies(
   const { name } = overridden;
   const wanted = chosenCopiesOf(overridden.mirroring);
   const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
-  return `volume ${name} ${state}, because an earlier "volume set --copies ${wanted}" overrides copies=${copies}; ` +
-    `to change that, run "hypercore volume set ${name} --copies ${copies}"`;
+  return `volume ${name} ${state}, because an earlier "volume set ${commandLine`--copies ${wanted}`}" overrides copies=${copies}; ` +
+    `to change that, run "${commandLine`hypercore volume set ${name} --copies ${copies}`}"`;
 }
 
 function overriddenMinimum(volumes: readonly Register[], minCopies: number): string | undefined {
@@ -258,7 +259,7 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
   );
   return lowered &&
     `min_copies of volume ${lowered.name} stays ${minCopiesOf(lowered)}, because it was lowered; ` +
-      `to change that, run "hypercore volume set ${lowered.name} --min-copies ${minCopies}"`;
+      `to change that, run "${commandLine`hypercore volume set ${lowered.name} --min-copies ${minCopies}`}"`;
 }
 
 /** The warning for a volume whose file system cannot be repaired automatically. */
@@ -271,7 +272,7 @@ export function mirrorWarnings(register: Register): string[] {
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
   const remedy = growsByItself(register)
     ? "it grows when all its copies are in sync and their disks have more free space"
-    : `run "hypercore volume set ${register.name} --size SIZE"`;
+    : `run "${commandLine`hypercore volume set ${register.name} --size SIZE`}"`;
   return [
     ...isDamaged ? [DAMAGE_WARNING] : [],
     ...differingBlocks > 0
@@ -291,6 +292,6 @@ export function divergence(name: string): { text: string; remedy: string } | und
     text:
       `it is a diverged copy of volume "${origin}": one of the two was damaged or rolled back to a snapshot, and some data may exist only here`,
     remedy:
-      `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then delete it with "hypercore volume remove ${name}"`,
+      `take what you need from its ${KEPT_FILE} (docs/guides/mirrors.md shows how), then delete it with "${commandLine`hypercore volume remove ${name}`}"`,
   };
 }

@@ -9,7 +9,7 @@ import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
-import { shellWord } from "../../../../runtime/lib/text.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { nameOfDirectory } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
@@ -70,16 +70,14 @@ export async function checkout(
   if (isNewHomeNode) await root.addProject(home.folder);
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;
-  const flags = [
+  const args = [
     ...nameOfDirectory(folder) === application ? [] : ["-p", application],
     ...stored?.project?.arguments ?? [],
-  ]
-    .map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word));
+    ...home?.isCovered ? ["up"] : ["up", "--no-build"],
+  ];
   lines.push(
     kept === undefined
-      ? `to deploy it, run in that directory: hypercore ${
-        [...flags, home?.isCovered ? "up" : "up --no-build"].join(" ")
-      }`
+      ? `to deploy it, run in that directory: ${commandLine`hypercore ${args}`}`
       : `This is only a copy: the project's home stays ${kept.folder} on ${kept.node}. To make another node the home node, run ${
         checkoutCommand(application, kept)
       } there as root.`,

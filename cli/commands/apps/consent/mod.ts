@@ -5,7 +5,7 @@
  * answer.
  */
 
-import { shellWord } from "../../../../runtime/lib/text.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
@@ -65,8 +65,8 @@ function withoutTerminal(paragraphs: readonly Paragraph[]): string {
 }
 
 function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
-  const words = [...new Set(names)].map((name) => /^[\w/.:=@+-]+$/.test(name) ? name : shellWord(name));
-  return [...yes ? [] : ["--yes"], ...words.map((word) => `--grant ${word}`)].join(" ");
+  const words = [...new Set(names)].flatMap((name) => ["--grant", name]);
+  return commandLine`${yes ? words : ["--yes", ...words]}`;
 }
 
 /**

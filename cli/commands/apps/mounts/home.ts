@@ -10,6 +10,7 @@ import type { RootAccess } from "../../../../agent/node/root_access.ts";
 import { homeProblem, hostPathOf, tokenProblem } from "../../../../agent/spec/home/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { fileIdOf } from "../../../../runtime/write_history.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
@@ -81,7 +82,7 @@ export function requireClosedDirectory(
   if (open === undefined) return;
   const remedy = open.isFlag
     ? "remove that path from the agent's --allow-mount"
-    : `run: sudo hypercore node disallow ${open.path}`;
+    : `run: ${commandLine`sudo hypercore node disallow ${open.path}`}`;
   throw new CommandError(printable(
     `${action}: every workload may mount ${open.path}, which would expose the project's files; use another directory, or ${remedy}`,
     Infinity,

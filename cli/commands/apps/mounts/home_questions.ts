@@ -1,5 +1,6 @@
 /** Confirmation prompts on a project's home node that `--yes` does not answer. */
 
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
 import { confirmDespiteYes } from "../deployment/question.ts";
@@ -22,7 +23,7 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
     ...deployment,
     reason: "the deploy would revert an image, and --yes does not confirm that",
     advice: `write ${reverted[0].present} into the Compose file, or confirm in a terminal; ` +
-      `to undo the update, run "hypercore rollback ${application.name}"`,
+      `to undo the update, run "${commandLine`hypercore rollback ${application.name}`}"`,
   });
 }
 

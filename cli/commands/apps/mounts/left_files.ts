@@ -7,6 +7,7 @@ import { existsSync, statSync } from "node:fs";
 import { mountName } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
@@ -35,7 +36,7 @@ export function leftFilesProblem(
     return mount.readOnly ? [] : { name, text: `${path} may be older than ${leftAt}` };
   });
   if (lacking.length === 0) return undefined;
-  const flags = lacking.map(({ name }) => `--mount-data ${name}=switch`).join(" ");
+  const flags = lacking.map(({ name }) => commandLine`--mount-data ${name}=switch`).join(" ");
   return `${[...new Set(lacking.map(({ text }) => text))].join(", and ")}; ` +
     `copy the files that you need after "hypercore down", and then deploy with the files on this node by adding ${flags}`;
 }

@@ -6,7 +6,7 @@
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { shellWord } from "../../../../runtime/lib/text.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -42,7 +42,7 @@ export async function rejectVolumesLeftInDocker(
 /** Returns a quoted shell command that copies each directory `path` into a new `volume` of the cluster. */
 export function importCommand(copies: readonly { volume: string; path: string }[]): string {
   const commands = copies.map(({ volume, path }) =>
-    `tar --numeric-owner -C ${shellWord(path)} -c . | hypercore volume import ${volume}`
+    commandLine`tar --numeric-owner -C ${path} -c . | hypercore volume import ${volume}`
   );
   return `"${commands.join("; ")}"`;
 }

@@ -1,6 +1,7 @@
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -52,5 +53,5 @@ function remoteProblem(row: PathRow, { facts, known, options }: Checked): string
     : `only root on ${
       holder?.node ?? "its node"
     } can convert it to a managed directory, for a service that runs there; deploy on that node`;
-  return `${writer.service} would write to ${path} without mirrors or backups, because ${way}, or accept that with --exclude-folder ${path}`;
+  return `${writer.service} would write to ${path} without mirrors or backups, because ${way}, or accept that with ${commandLine`--exclude-folder ${path}`}`;
 }

@@ -12,6 +12,7 @@ import {
   WorkloadService,
 } from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { Semaphore } from "../../../../runtime/lib/locks.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
@@ -113,7 +114,7 @@ export function requireMounted(
   const { service, mount } = unmounted;
   throw new CommandError(printable(
     `${action}: ${service} ${replacedText(mount)}. Mount that file system again. ` +
-      `If the service should use what is at that path now, first run "hypercore stop ${application}/${service}"`,
+      `If the service should use what is at that path now, first run "${commandLine`hypercore stop ${application}/${service}`}"`,
     Infinity,
   ));
 }
@@ -165,7 +166,7 @@ function paragraphOf(stale: readonly StaleMount[]): Paragraph | undefined {
     const hasPath = mount.cause === "renamed" && mount.location !== "";
     const advice = hasPath
       ? ""
-      : `; to save them first, run "hypercore cp ${workloadId}:${mount.target} DIRECTORY"`;
+      : `; to save them first, run "${commandLine`hypercore cp ${workloadId}:${mount.target} DIRECTORY`}"`;
     return `! ${text}; it is recreated without the files there${advice}`;
   });
   return {

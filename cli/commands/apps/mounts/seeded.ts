@@ -7,6 +7,7 @@ import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { Api } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { openPath } from "../../../../runtime/files/resolved_paths.ts";
@@ -57,9 +58,11 @@ export async function planSeeding(
       changed.map(({ label }) => label).join(", ")
     } have changed, but the files of a writable mount are copied into its volume only on the first deploy. ` +
       `Add ${flagsFor(changed.map(({ mount }) => mount), "keep")} to keep using the volume as it is; ` +
-      `"hypercore cp FILE ${project.application.name}/${mountName(mount)}" copies files into it. ` +
+      `"${commandLine`hypercore cp FILE ${project.application.name}/${
+        mountName(mount)
+      }`}" copies files into it. ` +
       "If no service writes there, add :ro, and each deploy replaces the files. " +
-      `After "down", "hypercore volume remove ${volume}" deletes what services have written, and the next deploy copies the files again`,
+      `After "down", "${commandLine`hypercore volume remove ${volume}`}" deletes what services have written, and the next deploy copies the files again`,
     Infinity,
   ));
 }

@@ -11,6 +11,7 @@ import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import type { ManagedDirectory } from "../../../../agent/node/root_access.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -98,7 +99,7 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
     return 'was migrated back to Docker; migrate this project back too, with "hypercore down --to-docker"';
   }
   if (path !== "") return undefined;
-  return `is not mounted on any node; first run "hypercore checkout ${application} DIR" as root on a node`;
+  return `is not mounted on any node; first run "${commandLine`hypercore checkout ${application} DIR`}" as root on a node`;
 }
 
 /**
@@ -126,10 +127,12 @@ export async function requireNoSharers(
     );
     if (user === undefined) continue;
     const name = user.sourceRequest!.replica?.application ?? user.id;
-    const joint = except && user.sourceRequest!.replica ? `, or add "--with ${name}" to migrate both` : "";
+    const joint = except && user.sourceRequest!.replica
+      ? `, or add "${commandLine`--with ${name}`}" to migrate both`
+      : "";
     throw new CommandError(
       printable(
-        `${action}: ${name} would lose the volume ${volume}; first run "hypercore stop ${name}"${joint}`,
+        `${action}: ${name} would lose the volume ${volume}; first run "${commandLine`hypercore stop ${name}`}"${joint}`,
         Infinity,
       ),
     );

@@ -11,6 +11,7 @@ import {
   type TranslatedRoutes,
   type TranslatedService,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -123,8 +124,8 @@ function realProxyAdvice({ applications, workloads, hasOthers }: TranslatedRoute
   return [
     "To run the real Traefik or Caddy, free ports 80 and 443 for it. The sites are down from step 1 until step 3.",
     "  1. Remove everything that has a domain or URL. Volumes are kept.",
-    ...applications.map((name) => `       hypercore down ${name}/`),
-    ...workloads.map((name) => `       hypercore remove ${name}`),
+    ...applications.map((name) => `       ${commandLine`hypercore down ${name}/`}`),
+    ...workloads.map((name) => `       ${commandLine`hypercore remove ${name}`}`),
     ...hasOthers
       ? ["     An administrator must also remove others, which are outside this token's scope."]
       : [],

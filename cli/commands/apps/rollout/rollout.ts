@@ -6,6 +6,7 @@ import type {
   RolloutStep,
   ServiceChange,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
@@ -74,7 +75,8 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   } catch (error) {
     const failure = interrupt.error(action, () => apiError(action, api, error));
     if (plan === undefined || rollout.isUndone) throw failure;
-    const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
+    const text =
+      `${failure.message}. The rollout continues; see "${commandLine`hypercore apps ${application}`}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }
   await notes.print(notesOf("problem", outcome?.warnings ?? []));

@@ -6,6 +6,7 @@
 import { dirname } from "node:path";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { nestedAnonymousTargets } from "../../../../agent/spec/home/mount_sources.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { findApplication } from "../../../client/names.ts";
@@ -89,7 +90,9 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   const finding = await withNewerBackups({ ...found, copies }, deployment) ??
     await (isDeployed ? leftInDocker(copies, deployment) : comparedWithCluster(found, deployment));
   if (finding === undefined) return false;
-  if (isFailedMove) finding.command = `after "hypercore down ${application.name}" and ${finding.command}`;
+  if (isFailedMove) {
+    finding.command = `after "${commandLine`hypercore down ${application.name}`}" and ${finding.command}`;
+  }
   const text = printable(finding.text, Infinity);
   const { effect = "migrates that data" } = finding;
   const ways = `${finding.command} ${effect}, and --no-from-docker starts without that data`;
@@ -139,7 +142,9 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const project = [...named, ...others].find((each) => dataOf(each).length > 0);
   return project && {
     text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
-    command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
+    command: `"${commandLine`hypercore up --from-docker ${
+      others.includes(project) ? ["-p", project.name] : []
+    }`}"`,
     copies: copiesOf(project).map(({ volume, source }) => ({
       volume,
       path: source.Mountpoint,
@@ -221,7 +226,7 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
     text: `the data of ${
       missing.join(", ")
     } was deleted. Docker has only an old copy of that data, and a backup has a newer copy`,
-    command: `"hypercore backup restore ${project.application.name}"`,
+    command: `"${commandLine`hypercore backup restore ${project.application.name}`}"`,
     effect: "restores the backup",
   };
 }

@@ -9,6 +9,7 @@ import { commonDirectory, dataPaths } from "../../../../agent/spec/directories.t
 import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { enteredDirectory } from "../../../compose/managed_directories.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
@@ -128,7 +129,7 @@ function refusal(
   const name = nameOf(container);
   const way = isStartedIn(container, project)
     ? 'migrate the project with "hypercore up --from-docker", or run "docker compose stop"'
-    : `run "docker update --restart=no ${name}" and "docker stop ${name}"`;
+    : `run "${commandLine`docker update --restart=no ${name}`}" and "${commandLine`docker stop ${name}`}"`;
   const reason = answers
     ? `Docker's container ${name} writes ${path}, and a second writer could damage the data; ${way}`
     : `this machine's Docker does not respond, and its container ${name} can write ${path}; start Docker, or uninstall it`;

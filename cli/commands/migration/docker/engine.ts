@@ -2,6 +2,7 @@ import { readdir } from "node:fs/promises";
 import { type CommandRequest, runCommand } from "../../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../../../../runtime/lib/files.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
@@ -294,7 +295,8 @@ export class DockerEngine {
     } = {},
   ): Promise<string> {
     const [program, ...rest] = [...isChange ? ["setsid", "--wait"] : [], "docker", ...args];
-    const failure = (reason: string) => new CommandError(`docker ${args[0]}: ${printable(reason, 500)}`);
+    const failure = (reason: string) =>
+      new CommandError(`${commandLine`docker ${args[0]}`}: ${printable(reason, 500)}`);
     const { code, stdout, stderr } = await runCommand({
       program,
       args: rest,

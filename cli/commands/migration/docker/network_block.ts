@@ -6,6 +6,7 @@
  */
 
 import { AbortScope } from "../../../../runtime/lib/async.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { composeFlags } from "../../project.ts";
 import type { ProjectSource } from "../../apps/deployment/deployment.ts";
 import { type DockerContainer, DockerEngine } from "./engine.ts";
@@ -55,10 +56,10 @@ export async function composeConfig({ options, io }: ProjectSource): Promise<Com
  * project directory.
  */
 export function unblockCommands(application: string): string[] {
-  const filter = `--filter label=${LABEL}=${application}`;
+  const filter = ["--filter", `label=${LABEL}=${application}`];
   return [
-    `docker container prune --force ${filter}`,
-    `docker network ls --quiet ${filter} | xargs -r docker network rm`,
+    commandLine`docker container prune --force ${filter}`,
+    commandLine`docker network ls --quiet ${filter} | xargs -r docker network rm`,
     "docker compose up -d --force-recreate",
   ];
 }

@@ -8,6 +8,7 @@ import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -156,15 +157,15 @@ function containerProblem(
     const service = serviceOf(container);
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
-      return `Docker runs the service ${service}, which this deployment does not include; add the -f or --profile that defines it, or run "docker stop ${name}"`;
+      return `Docker runs the service ${service}, which this deployment does not include; add the -f or --profile that defines it, or run "${commandLine`docker stop ${name}`}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));
     if (shared !== undefined) {
-      return `Docker's container ${name} writes to the volume ${shared.Name} too; run "docker stop ${name}"`;
+      return `Docker's container ${name} writes to the volume ${shared.Name} too; run "${commandLine`docker stop ${name}`}"`;
     }
     const [directory] = copiedDirectories(container, application);
     if (directory !== undefined) {
-      return `Docker's container ${name} writes to ${directory} too; run "docker stop ${name}", or add --exclude-folder ${directory}`;
+      return `Docker's container ${name} writes to ${directory} too; run "${commandLine`docker stop ${name}`}", or add ${commandLine`--exclude-folder ${directory}`}`;
     }
     if (labelOf(container, "project") === project.name && labelOf(container, "oneoff") === "True") {
       return `Docker's container ${name} is still running a one-off command of the project; wait until it exits`;
@@ -194,16 +195,15 @@ function copyProblem(
   if (source.Driver !== "local" || Object.keys(source.Options ?? {}).length > 0) {
     const kind = source.Driver === "local" ? "has driver options" : `has the driver ${source.Driver}`;
     return `Docker's volume ${source.Name} ${kind}, so its files cannot be read; mount its storage on the nodes and give the ` +
-      `path to the service, or copy the files with "hypercore volume import ${volume}" and declare the volume as external`;
+      `path to the service, or copy the files with "${commandLine`hypercore volume import ${volume}`}" and declare the volume as external`;
   }
   if (service.isGlobal) {
     return `the global service ${service.name} needs a separate volume on each node, and Docker has only ${source.Name}; remove deploy.mode from the service`;
   }
   if (copies.some((each) => each.volume === volume && each.source !== source)) {
+    const name = labelOf(containersOf(service, project)[0], "service") ?? service.name;
     return `the replicas of ${service.name} would share the volume ${volume}, and in Docker each has its own; ` +
-      `run "docker compose up -d --no-recreate --scale ${
-        labelOf(containersOf(service, project)[0], "service")
-      }=1" to keep the first`;
+      `run "${commandLine`docker compose up -d --no-recreate --scale ${name}=1`}" to keep the first`;
   }
   const { length } = containersOf(service, project);
   if (slotId !== undefined && length > Math.max(1, replicaCount(service))) {

@@ -5,6 +5,7 @@ import { dirname, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
@@ -205,7 +206,7 @@ async function chooseProjects(
       sharedResourcesOf(each, neighbor).length > 0
     )!;
     const ties = sharedResourcesOf(shared, neighbor).map(sharedResourceText).join(" and ");
-    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} migrates it too`;
+    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; ${commandLine`--with ${neighbor.name}`} migrates it too`;
   });
   await io.err(formatLines(lines));
   const names = neighbors.map(({ name }) => name);
@@ -297,7 +298,7 @@ function planBrokenConnections(
   if (losses.length > 0 && !isDryRun && !canAsk(command)) {
     const staying = new Set([...cuts.map(({ name }) => name), ...lost.map(({ staying }) => staying)]);
     const projects = new Set(projectsOf(docker).map(({ name }) => name));
-    const flags = [...staying.intersection(projects)].map((name) => `--with ${name}`);
+    const flags = [...staying.intersection(projects)].map((name) => commandLine`--with ${name}`);
     const lone = [...staying.difference(projects)];
     const ways = [
       ...flags.length > 0 ? [`add ${flags.join(" ")}`] : [],

@@ -7,6 +7,7 @@
 import { join, posix, relative } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { addressBelow } from "../../../../runtime/volumes/share_address.ts";
 import { shareSource } from "../../../compose/service/shares.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -51,7 +52,7 @@ export function leftMountProblem(move: UnplannedMove): string | undefined {
     if (!isKept) return differenceText(held, { given, move });
     if (given?.type === "bind" && held.isWritable && hasDirectory(held, given.source) === false) {
       return `Docker's container ${name} sees different files at ${target} than ${given.source}, because that path was replaced or mounted over after the container started; ` +
-        `undo that, or save the container's files with "docker cp ${name}:${target} DIR" and run "docker restart ${name}"`;
+        `undo that, or save the container's files with "${commandLine`docker cp ${name}:${target} DIR`}" and run "${commandLine`docker restart ${name}`}"`;
     }
   }
 }
@@ -156,9 +157,8 @@ function differenceText(held: HeldMount, { given, move }: Comparison): string {
     ? "an anonymous volume"
     : join(given.source || given.type, given.subpath);
   const isInherited = isUnnamed || (given === undefined && isDeclared(held, move));
-  const recreate = `docker compose up -d --no-deps --force-recreate${
-    isInherited ? " --renew-anon-volumes" : ""
-  } ${labelOf(container, "service")}`;
+  const args = [...isInherited ? ["--renew-anon-volumes"] : [], labelOf(container, "service") ?? "SERVICE"];
+  const recreate = commandLine`docker compose up -d --no-deps --force-recreate ${args}`;
   return `Docker's container ${
     nameOf(container)
   } has ${had} at ${target}, where these Compose files mount ${wanted}; ` +

@@ -5,6 +5,7 @@
 
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -80,7 +81,7 @@ export async function refuseIfPresent(
   if (await findApplication(api, name) !== undefined) {
     throw new CommandError(
       `${action}: it is already deployed in the cluster, and its data may be newer than Docker's; deploy without --from-docker, ` +
-        `or first delete it and that data with "hypercore down ${name} --volumes"`,
+        `or first delete it and that data with "${commandLine`hypercore down ${name} --volumes`}"`,
     );
   }
   const present = (await presentVolumes(application, api).catch(api.failure(action))).map(({ name }) => name)

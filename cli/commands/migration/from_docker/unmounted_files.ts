@@ -7,7 +7,7 @@ import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../../runtime/lib/locks.ts";
-import { shellWord } from "../../../../runtime/lib/text.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { DockerContainer, DockerEngine, FileChange } from "../docker/engine.ts";
 import { nameOf } from "../docker/project.ts";
 
@@ -69,14 +69,13 @@ export async function findUnmountedFiles(
 /** Returns the lines of the migration's plan about these files. */
 export function unmountedFilesLines(all: readonly UnmountedFiles[]): string[] {
   return all.flatMap(({ container, paths, omitted, problem }) => {
-    const name = shellWord(container);
     if (problem !== undefined) {
       return `! leaves behind any files that ${container} wrote outside its volumes; Docker could not list them (${problem})`;
     }
     return [
       `! leaves behind the files that ${container} wrote outside its volumes; "docker cp" fetches them:`,
       ...paths.map((path) => `    ${path}`),
-      ...omitted > 0 ? [`    and ${omitted} more, see: docker diff ${name}`] : [],
+      ...omitted > 0 ? [`    and ${omitted} more, see: ${commandLine`docker diff ${container}`}`] : [],
     ];
   });
 }

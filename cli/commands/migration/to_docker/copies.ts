@@ -10,6 +10,7 @@ import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { whenUnused } from "../../volumes/when_unused.ts";
 import type { ReturningProject } from "./returning_project.ts";
@@ -134,7 +135,9 @@ export async function removeReleased(names: readonly string[], { api, io, signal
     await whenUnused(remove, { io, signal }).catch((error) =>
       io.err(
         formatLines([
-          `warning: ${reasonOf(error)}; later, "hypercore volume remove ${name}" deletes that outdated copy`,
+          `warning: ${
+            reasonOf(error)
+          }; later, "${commandLine`hypercore volume remove ${name}`}" deletes that outdated copy`,
         ]),
       )
     );

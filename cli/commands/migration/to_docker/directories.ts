@@ -7,6 +7,7 @@ import { existsSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { ownSharedVolumes } from "../../apps/mounts/shared_volumes.ts";
@@ -61,7 +62,7 @@ export async function seededPaths({ project, known, root }: Project): Promise<De
     if (other !== undefined) {
       throw new Error(
         `${path} cannot be replaced as a whole, because it overlaps ${other}; run "hypercore down", take what you need from ` +
-          `"hypercore volume export ${mount.source}", remove that volume, and repeat this command`,
+          `"${commandLine`hypercore volume export ${mount.source}`}", remove that volume, and repeat this command`,
       );
     }
     found.push({ path, volume: mount.source, inner: mount.subpath });

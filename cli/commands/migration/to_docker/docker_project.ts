@@ -5,6 +5,7 @@
 
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isDirectoryVolume } from "../../../../agent/spec/home/mount_sources.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags, composeInput } from "../../project.ts";
 import { removeDockerBlock, withoutDockerBlock } from "../docker/docker_block.ts";
@@ -141,7 +142,7 @@ async function unmountedVolume(
   if (declared !== undefined || labelOf(present, "project") === projectName) return present;
   throw new Error(
     `Docker's volume ${name} does not belong to the project ${projectName}, so it cannot take the data of ${volume}. ` +
-      `Remove one of the two volumes. "hypercore volume export ${volume}" saves the cluster's data`,
+      `Remove one of the two volumes. "${commandLine`hypercore volume export ${volume}`}" saves the cluster's data`,
   );
 }
 
@@ -169,9 +170,7 @@ export async function requireStopped(
   ).map(nameOf);
   if (running.length > 0) {
     throw new Error(
-      `running Docker containers use files that the migration would replace; run "docker stop ${
-        running.join(" ")
-      }"`,
+      `running Docker containers use files that the migration would replace; run "${commandLine`docker stop ${running}`}"`,
     );
   }
 }
@@ -258,7 +257,7 @@ async function withMissingNetworks(
     .map(({ name }) => name);
   const present = await engine.inspect("network", external).catch(() => undefined);
   const commands = external.filter((name) => present?.every(({ Name }) => Name !== name))
-    .map((name) => `"docker network create ${name}"`);
+    .map((name) => `"${commandLine`docker network create ${name}`}"`);
   if (commands.length === 0) return error;
   const remedy = `Docker lacks an external network of the project. Run ${
     commands.join(" and ")

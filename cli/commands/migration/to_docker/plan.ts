@@ -13,6 +13,7 @@ import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { resolvePath } from "../../../../runtime/files/resolved_paths.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { grantConsent } from "../../apps/consent/mod.ts";
 import { type Consent, consentParagraph, reviewConsent } from "../../apps/consent/review.ts";
@@ -79,7 +80,9 @@ export async function requireOwnVolumes(leaving: ReturningProject): Promise<void
     const shared = request && requestedVolumes(request).find((name) => names.includes(name));
     const application = request?.replica?.application;
     if (shared === undefined || together.includes(application ?? "")) continue;
-    const remedy = application ? `add "--with ${application}" to migrate both` : "remove it first";
+    const remedy = application
+      ? `add "${commandLine`--with ${application}`}" to migrate both`
+      : "remove it first";
     throw new Error(`the workload ${request!.name || id} uses the volume ${shared} too; ${remedy}`);
   }
 }
@@ -134,7 +137,7 @@ async function requireNetworks(plans: readonly Plan[]): Promise<void> {
     const blocked = (await engine.networks(`${LABEL}=${owner}`)).find((name) => needed.includes(name));
     if (blocked === undefined) continue;
     throw new Error(
-      `Docker cannot use the network ${blocked} while "${owner}" is in the cluster. Add "--with ${owner}" to migrate both`,
+      `Docker cannot use the network ${blocked} while "${owner}" is in the cluster. Add "${commandLine`--with ${owner}`}" to migrate both`,
     );
   }
 }
@@ -211,8 +214,8 @@ function returnedByOthers(leaving: Omit<ReturningProject, "volumes">): string[] 
     ?.shared;
   if (waiting !== undefined) {
     throw new Error(
-      `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} is migrated back; add "--with ${waiting.application}", ` +
-        `or first run "hypercore stop ${project.application.name}", and this command for ${waiting.application}`,
+      `Docker's volume ${waiting.dockerVolume} is outdated until ${waiting.application} is migrated back; add "${commandLine`--with ${waiting.application}`}", ` +
+        `or first run "${commandLine`hypercore stop ${project.application.name}`}", and this command for ${waiting.application}`,
     );
   }
   const outdated = inventory.filter(({ name, isOutdated }) =>
@@ -266,7 +269,7 @@ function requireReadable(
     const remedy = known.hasHome && mirrorNodes.some(({ isReachable }) => isReachable)
       ? `Start ${
         node!.name
-      }, or let a mirror take over with "hypercore checkout ${application.name} ${folder}"`
+      }, or let a mirror take over with "${commandLine`hypercore checkout ${application.name} ${folder}`}"`
       : `Start ${node!.name}. If it is gone for good, ${adviseNodeLost(node!.name)}`;
     throw new Error(`the volume ${name} is on ${node!.name}, which is unreachable. ${remedy}`);
   }
@@ -308,7 +311,7 @@ async function confirmBrokenConnections(leaving: ReturningProject): Promise<void
   });
   lines.push(...lost.map((each) => `! ${lostRoutesText(each, "the cluster")}`));
   const staying = [...cuts.map(({ application }) => application), ...lost.map(({ staying }) => staying)];
-  const flags = new Set(staying.map((name) => `--with ${name}`));
+  const flags = new Set(staying.map((name) => commandLine`--with ${name}`));
   await confirmDespiteYes(formatLines([...new Set(lines)]), {
     ...leaving,
     reason: "--yes does not confirm disconnecting another application",

@@ -18,6 +18,7 @@ import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { httpPortsOf } from "../../../../agent/spec/routing.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { runCommand } from "../../../../runtime/lib/command.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { parseSocket } from "../../../../runtime/network/probe/listening_sockets.ts";
 import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
 import { formatLines } from "../../../output/mod.ts";
@@ -145,7 +146,7 @@ async function portsOfOthers({ together, api }: ReturningProject): Promise<Taken
     const application = request && owningApplication(request);
     if (request === undefined || hasEnded(workload) || together.includes(application ?? "")) return [];
     const problem = application
-      ? `The application "${application}" keeps that port open on every node. Add "--with ${application}" to migrate both, or change the port in the Compose file`
+      ? `The application "${application}" keeps that port open on every node. Add "${commandLine`--with ${application}`}" to migrate both, or change the port in the Compose file`
       : `The workload "${
         request.name || id
       }" keeps that port open on every node. Remove it, or change the port in the Compose file`;

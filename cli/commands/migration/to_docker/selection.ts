@@ -6,7 +6,7 @@
 import { basename, relative, resolve } from "node:path";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { shellWord } from "../../../../runtime/lib/text.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isOfService } from "../../../../runtime/volumes/generated_names.ts";
 import { findApplication } from "../../../client/names.ts";
 import { defaultFiles } from "../../../compose/model/default_files.ts";
@@ -108,7 +108,7 @@ export async function sourceOfOther(given: string, command: Command): Promise<Pr
   }
   if (home === undefined) {
     throw new Error(
-      `the directory of "${given}" on this node is unknown. Give its path instead, as in "--with /srv/${application}"`,
+      `the directory of "${given}" on this node is unknown. Give its path instead, as in "${commandLine`--with /srv/${application}`}"`,
     );
   }
   const flags = isDeployed ? await deployedArguments(application, command) : [];
@@ -156,11 +156,11 @@ export function startCommand(
     ...recreates ? ["--force-recreate"] : [],
     ...compose?.namesServices ? compose.started : [],
   ];
-  const quoted = (word: string) => /^[\w./-]+$/.test(word) ? word : shellWord(word);
   // Set HOME explicitly, so that `~` means the same with or without sudo.
-  const home = hasDocker && options.userHome !== undefined ? [`HOME=${quoted(options.userHome)}`] : [];
-  const start = [...home, ...words.map(quoted)].join(" ");
-  return changesDirectory ? `cd ${quoted(io.cwd())} && ${start}` : start;
+  const start = hasDocker && options.userHome !== undefined
+    ? commandLine`HOME=${options.userHome} ${words}`
+    : commandLine`${words}`;
+  return changesDirectory ? `${commandLine`cd ${io.cwd()}`} && ${start}` : start;
 }
 
 /**

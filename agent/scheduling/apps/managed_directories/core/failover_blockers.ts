@@ -5,6 +5,7 @@
 
 import { posix } from "node:path";
 import type { AppFolders, Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../../runtime/lib/wording/command_line.ts";
 import { pinnedDirectories, unpinnedPaths } from "../../../../spec/directories.ts";
 import { requestedVolumes } from "../../../../spec/mounts.ts";
 import { groupWith } from "../../../../spec/service_groups.ts";
@@ -49,7 +50,7 @@ export function failoverProblem(
   const { name, template } = pinned;
   const [need] = pinnedDirectories(template!);
   const flags = template!.mounts.filter(({ source }) => source === volume)
-    .map(({ subpath }) => `--exclude-folder ${posix.join(folder, subpath)}`);
+    .map(({ subpath }) => commandLine`--exclude-folder ${posix.join(folder, subpath)}`);
   const remedy =
     "move that into the project, make its directory a managed directory with --include-folder, " +
     "or list it in x-hypercore.shared_folders if every node has it";
