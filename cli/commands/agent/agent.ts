@@ -16,6 +16,7 @@ import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import { checkedProxy, proxyName } from "../install/proxy.ts";
+import { unitCommand } from "../install/unit_command.ts";
 import { agentConfig } from "./config.ts";
 import { type AgentOptions, WARNING } from "./options.ts";
 import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
@@ -151,7 +152,11 @@ export async function guardDirectories({ dataDir }: AgentOptions, io: Io): Promi
     await endLeftJobs(managedDirectoriesRoot(dataDir));
     return exitCode.ok;
   }
-  const command = `${io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath()} agent --guard-folders`;
+  const command = unitCommand([
+    io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath(),
+    "agent",
+    "--guard-folders",
+  ]);
   const problems = await blockAtBoot(
     managedDirectoriesRoot(dataDir),
     `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`,

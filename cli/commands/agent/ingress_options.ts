@@ -32,8 +32,7 @@ export function ingressCommandOption() {
     "--entry-command <file>",
     "program that Hypercore runs to point DNS records or a cloud's floating IP address at live nodes",
     (text) => {
-      // Allow only plain characters, because the path is written unquoted into the service's settings and
-      // into a shell command of `node add`.
+      // Allow only plain characters, because the path is written unquoted into the service's settings.
       if (/^\/[\w./+@:-]+$/.test(text)) return text;
       throw new Error(`"${text}" is not an absolute path without spaces and special characters`);
     },

@@ -1,7 +1,9 @@
 import { INSTALLED_BASE_URL } from "../../../agent/settings/definitions.ts";
 import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
+import { unitCommand } from "./unit_command.ts";
 
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";
@@ -67,7 +69,7 @@ const MAX_DATA_DIR_LENGTH = 80;
 
 /**
  * Returns why a path cannot be the data directory, or undefined if it can. The path must be safe to write
- * unquoted into the settings, a systemd unit and a shell command of `node add`.
+ * unquoted into the settings and a systemd unit.
  */
 export function dataDirProblem(path: string): string | undefined {
   if (/^\/[\w./+@-]+$/.test(path) && path.length <= MAX_DATA_DIR_LENGTH) return undefined;
@@ -188,7 +190,7 @@ StartLimitIntervalSec=0
 # The agent reports when it is ready.
 Type=notify
 TimeoutStartSec=300
-ExecStart=${executable} agent
+ExecStart=${unitCommand([executable, "agent"])}
 ExecReload=/bin/kill -HUP $MAINPID
 EnvironmentFile=-${SETTINGS_PATH}
 # Not after "hypercore leave", which ends the agent successfully.
@@ -223,9 +225,10 @@ WantedBy=multi-user.target
 }
 
 function directoriesUnit(executable: string): string {
-  const hasNone = `[ -z "$$HYPERCORE_CONFIG" ] && cd "$\${HYPERCORE_DATA_DIR:-${DEFAULT_DATA_DIR}}" && ` +
-    `[ -e ${FORMAT_FILE} ] && set -- covers/*.json && [ ! -e "$$1" ]`;
-  const guard = `/bin/sh -c '${hasNone} || exec ${executable} agent --guard-folders'`;
+  const hasNone = `[ -z "$HYPERCORE_CONFIG" ] && cd "\${HYPERCORE_DATA_DIR:-${DEFAULT_DATA_DIR}}" && ` +
+    `[ -e ${FORMAT_FILE} ] && set -- covers/*.json && [ ! -e "$1" ]`;
+  const run = commandLine`exec ${executable} agent --guard-folders`;
+  const guard = unitCommand(["/bin/sh", "-c", `${hasNone} || ${run}`]);
   return `[Unit]
 Description=Hypercore covered folders
 # Starts before all ordinary services, such as cron, those of timers, Docker and ssh. Stops after them, and before the unmounting.
@@ -246,6 +249,8 @@ TimeoutSec=300
 }
 
 function shutdownUnit(executable: string): string {
+  const stop =
+    commandLine`[ "$(systemctl is-system-running)" != stopping ] || exec ${executable} agent --stop-workloads`;
   return `[Unit]
 Description=Hypercore workloads at shutdown
 # Units stop in the reverse order: first the agent, then this one, then what the workloads need.
@@ -256,7 +261,7 @@ Type=oneshot
 RemainAfterExit=yes
 EnvironmentFile=-${SETTINGS_PATH}
 # Finds workloads only if the agent was not running when the shutdown began.
-ExecStop=/bin/sh -c '[ "$$(systemctl is-system-running)" != stopping ] || exec ${executable} agent --stop-workloads'
+ExecStop=${unitCommand(["/bin/sh", "-c", stop])}
 TimeoutStopSec=${SHUTDOWN_TIMEOUT_SECONDS}
 `;
 }
