@@ -1,9 +1,9 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { isWithin, requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath, isVolumeName } from "../../runtime/volumes/names.ts";
-import { shellWord } from "../../runtime/lib/text.ts";
 import { entryFor } from "../../runtime/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
 import { belongsToNode } from "./host/system_paths.ts";
@@ -54,9 +54,8 @@ export function unprotectedPaths(services: readonly Service[], settled: readonly
  * it explicitly.
  */
 export function howToSave(path: string): string {
-  return `"hypercore up --backup every=1h" includes the project's files, and "hypercore up --exclude-folder ${
-    shellWord(path)
-  }" leaves that path out`;
+  const exclude = commandLine`hypercore up --exclude-folder ${path}`;
+  return `"hypercore up --backup every=1h" includes the project's files, and "${exclude}" leaves that path out`;
 }
 
 /**

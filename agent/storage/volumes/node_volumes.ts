@@ -4,6 +4,7 @@ import type { ContainerMount } from "../../../runtime/engine.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import {
   checkContainment,
   type Containment,
@@ -493,14 +494,14 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const directory = folders.find(({ volume }) => volume === name);
       if (directory === undefined) continue;
       const wayOut = isLost
-        ? `bring it to another node with "hypercore checkout ${application} DIR", and delete its files there first`
+        ? `bring it to another node with "${commandLine`hypercore checkout ${application} DIR`}", and delete its files there first`
         : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
       throw refuse(`it is the managed directory ${directory.path} on ${node}; ${wayOut}`);
     }
     const [path] = await managedDirectories?.pathsOf(name) ?? [];
     if (path === undefined) return;
     throw refuse(
-      `its node still has it mounted as the managed directory ${path}; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
+      `its node still has it mounted as the managed directory ${path}; as root there, run "${commandLine`hypercore volume remove ${path}`}", which deletes only that path`,
     );
   }
 

@@ -49,7 +49,7 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   }
   const [purpose, words] = MEANINGS[subcommand.name()];
   throw new UsageError(
-    `"backup ${word}" is ambiguous, because an application is named "${word}". Nothing was changed.\n` +
+    `"${commandLine`backup ${word}`}" is ambiguous, because an application is named "${word}". Nothing was changed.\n` +
       `To back up that application, run: ${commandLine`hypercore backup create ${word}`}\n` +
       `To ${purpose}, run: ${commandLine`hypercore backup ${word} ${words}`}`,
   );

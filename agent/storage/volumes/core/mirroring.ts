@@ -249,7 +249,7 @@ export function overriddenCopies(
   const { name } = overridden;
   const wanted = chosenCopiesOf(overridden.mirroring);
   const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
-  return `volume ${name} ${state}, because an earlier "volume set ${commandLine`--copies ${wanted}`}" overrides copies=${copies}; ` +
+  return `volume ${name} ${state}, because an earlier "${commandLine`volume set --copies ${wanted}`}" overrides copies=${copies}; ` +
     `to change that, run "${commandLine`hypercore volume set ${name} --copies ${copies}`}"`;
 }
 

@@ -4,6 +4,7 @@ import { commonDirectory, writtenDirectories } from "../../../../agent/spec/dire
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
@@ -46,7 +47,7 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     ) continue;
     throw new CommandError(printable(
       `${action}: the application "${name}" comes from the same Compose file, and writes to ${path}; ` +
-        `add -p ${name} to update it, or use a copy of the project`,
+        `add ${commandLine`-p ${name}`} to update it, or use a copy of the project`,
       Infinity,
     ));
   }

@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError } from "../../../exit.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
@@ -156,7 +157,9 @@ function chooseProject(
   }
   const [other] = projectsIn(folders, projects);
   if (other !== undefined) {
-    throw new CommandError(`Docker runs this directory as the project ${other.name}; add -p ${other.name}`);
+    throw new CommandError(
+      `Docker runs this directory as the project ${other.name}; add ${commandLine`-p ${other.name}`}`,
+    );
   }
   const others = projects.length === 0 ? "" : `, only of ${namesOf(projects)}; -p NAME selects one`;
   throw new CommandError(`Docker has no containers or volumes of such a project${others}`);

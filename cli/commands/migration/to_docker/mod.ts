@@ -16,6 +16,7 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
@@ -336,7 +337,7 @@ async function report(
       : [],
     ...compose?.needsName
       ? [
-        `note: Docker has the data under the project name ${compose.config.name}. Give "-p ${compose.config.name}" to every ` +
+        `note: Docker has the data under the project name ${compose.config.name}. Give "${commandLine`-p ${compose.config.name}`}" to every ` +
         `command of Compose, or add COMPOSE_PROJECT_NAME=${compose.config.name} to the file .env.`,
       ]
       : [],
