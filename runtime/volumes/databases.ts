@@ -38,6 +38,31 @@ const MAX_ENTRIES = 64;
 /** Time after which the search of a share is given up, in milliseconds. */
 const SHARE_TIMEOUT_MS = 30_000;
 
+/** Flag of open(2) for a descriptor that needs no permission on the file itself. */
+const O_PATH = 0o10000000;
+
+/**
+ * Perl script that prints the markers in a share and its subdirectories. It also looks as each directory's
+ * owner, because a server that squashes root hides a database's private directory from root. The descriptor
+ * lets those users pass the directories above the mount point.
+ */
+const PRINT_MARKERS = String.raw`($share, $max, @markers) = @ARGV;
+sysopen(SHARE, $share, ${O_PATH}) or die "$share: $!\n";
+$top = "/proc/self/fd/" . fileno(SHARE) . "/.";
+sub become { $> = 0; $> = shift }
+for $user (0, (stat SHARE)[4]) {
+  become($user);
+  @paths = ($top);
+  opendir(TOP, $top);
+  while (@paths <= $max and defined($name = readdir TOP)) { push @paths, "$top/$name" if $name !~ /^\.\.?\z/ }
+  for $path (@paths) {
+    become($user);
+    $owner = (lstat $path)[4];
+    next unless -d _;
+    for $reader ($user, $owner) { become($reader); print "$_\n" for grep { lstat "$path/$_" and -f _ } @markers }
+  }
+}`;
+
 /**
  * Returns the database that stores its data in a mount, judging by the mount's path in the container. `env` has
  * the container's variables as `NAME=VALUE`.
@@ -71,18 +96,14 @@ export async function databaseIn(
 }
 
 /**
- * Like {@linkcode databaseIn} with subdirectories, for a mounted share. Only child processes access the share,
+ * Like {@linkcode databaseIn} with subdirectories, for a mounted share. Only a child process accesses the share,
  * so that an unresponsive server cannot block a thread of the agent. Throws if the search times out.
  */
 export async function databaseInShare(path: string, signal?: AbortSignal): Promise<Database | undefined> {
-  const limits = { timeoutMs: SHARE_TIMEOUT_MS, signal };
-  const list = `find "$1" -mindepth 1 -maxdepth 1 -printf '%y%p\\0' | head -z -n ${MAX_ENTRIES}`;
-  const listed = await runCommand({ program: "sh", args: ["-c", list, "sh", path], ...limits });
-  const below = listed.stdout.split("\0").flatMap((entry) => entry.startsWith("d") ? entry.slice(1) : []);
-  const markers = [path, ...below].flatMap((each) => DATABASES.map(({ marker }) => `${each}/${marker}`));
-  // `find` exits with 1, because most of these paths do not exist.
-  const args = [...markers, "-maxdepth", "0", "-type", "f", "-printf", "%f\\n"];
-  const found = (await runCommand({ program: "find", args, ...limits })).stdout.split("\n");
+  const markers = DATABASES.map(({ marker }) => marker);
+  const args = ["-e", PRINT_MARKERS, "--", path, String(MAX_ENTRIES), ...markers];
+  const { stdout } = await runCommand({ program: "perl", args, timeoutMs: SHARE_TIMEOUT_MS, signal });
+  const found = stdout.split("\n");
   return DATABASES.find(({ marker }) => found.includes(marker));
 }
 

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { runCommand } from "../lib/command.ts";
 import { databaseAt, databaseIn, databaseInShare } from "./databases.ts";
 
 Deno.test("a database is recognized by the target of its mount", () => {
@@ -31,4 +32,27 @@ Deno.test("a database is recognized by its marker file", async () => {
   for (const path of ["missing", "maria/ibdata1"]) {
     assert.equal(await databaseIn(`${dir}/${path}`, options), undefined);
   }
+});
+
+Deno.test("a database is found in a share that hides its directories from root", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  for (const share of ["private", "open"]) {
+    await Deno.mkdir(`${dir}/${share}/data`, { recursive: true });
+    await Deno.writeTextFile(`${dir}/${share}/data/PG_VERSION`, "");
+  }
+  for (const name of ["private", "private/data", "open/data"]) {
+    await Deno.chmod(`${dir}/${name}`, 0o700);
+    await Deno.chown(`${dir}/${name}`, 999, 999);
+  }
+  // Without these capabilities root is like any other user, as it is for a server that squashes it.
+  const squashed = ["--bounding-set=-dac_override,-dac_read_search", Deno.execPath(), "eval"];
+  const program = `import { databaseInShare } from "${import.meta.resolve("./databases.ts")}";
+      for (const path of Deno.args) console.log((await databaseInShare(path))?.name);`;
+  const { stdout, stderr } = await runCommand({
+    program: "setpriv",
+    args: [...squashed, program, `${dir}/private`, `${dir}/open`],
+    timeoutMs: 60_000,
+  });
+  assert.equal(stdout, "PostgreSQL\nPostgreSQL\n", stderr);
 });

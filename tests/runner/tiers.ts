@@ -20,7 +20,7 @@ const WITH_REAL_PARTS = [
   "agent/storage/backups/(directory_backup|integrity/scrubber)",
   "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
-  "runtime/(oci/(layer_files|mod)|vm/vm)",
+  "runtime/(oci/(layer_files|mod)|vm/vm|volumes/databases)",
   // They start proxies with their workers.
   "agent/proxy/(first_bytes|idle_timeout|mod|shares|takeover)",
   "agent/proxy/hop/(hop|membership|sessions|websocket)",
