@@ -475,6 +475,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.FolderVolume.node": "Name of the node from which the volume was seeded.",
   "hypercore.v1.UpdatedImage.deployed": "The image that the service's Compose file names. The next field, `present`, is the image with which the\n`Update` call has replaced it.",
   "hypercore.v1.ServiceMount.left_at": "The former location of this mount's files, as \"NODE:PATH\". Set if the root user has since deployed the\napplication from another directory or node, which leaves the files behind. The next deployment of the\nservice clears it.",
+  "hypercore.v1.ServiceMount.hidden_paths": "The paths inside this mount that the service covers with other mounts or files, such as \"/.env\". Their\nroot is the mount's source. Version 0.5.0 does not set them.",
   "hypercore.v1.ReservePathsRequest.is_reserved": "True to mark the application as having host paths that root has allowed, false to remove that mark.",
   "hypercore.v1.ChangeGrantsRequest": "Adds and removes permissions (grants) of applications. Each grant is \"app:NAME:docker-socket\" or\n\"app:NAME:share:ADDRESS\".",
   "hypercore.v1.ChangeGrantsResponse.grants": "The grants of all applications after the change.",

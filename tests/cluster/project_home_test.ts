@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
+import { sentImage } from "../../agent/spec/mounted_images.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -133,6 +134,32 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
       /tokens cannot access/,
     );
     await cli("node disallow app:other:~");
+  });
+
+  await step("no token uncovers a path that root's deployment hides under a mount", async () => {
+    const masked = { folder: "masked" };
+    const whole = { volumes: [`${dir}/masked:/app:ro`] };
+    write("masked", whole);
+    await cli("up -d --yes", masked);
+    write("masked", { ...whole, tmpfs: ["/app/private"] });
+    await cli("up -d --yes", masked);
+    await refused("rollback masked 1", /web:\/app mounts more/, operator);
+    await cli("update masked/web --image web:2", operator);
+    await cli("rollback masked 1");
+    await cli("down", masked);
+  });
+
+  await step("only an administrator runs a project's images outside their services", async () => {
+    const reason = /it has files of the project .{1,2}shop.* role admin/;
+    const build = "hypercore.internal/shop/web";
+    await refused(`spawn ${build}`, reason, operator);
+    await cli("spawn web:1 --name peek", operator);
+    await refused(`update peek --image ${build}`, reason, operator);
+    const source = `${sentImage("shop", "assets")}@sha256:${"0".repeat(64)}`;
+    const request = { imageRef: "web:1", mounts: [{ type: "image", source, target: "/a", readOnly: true }] };
+    assert.match(await call("ScheduleService/Create", { ...operator, cron: "* * * * *", request }), reason);
+    await cli(`spawn ${build} --name build`, admin);
+    for (const name of ["peek", "build"]) await cli(`remove ${name}`);
   });
 
   await step("no token gets a directory that root has withdrawn with --no-in-place", async () => {

@@ -16,15 +16,11 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
-import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { checkMountRole } from "../../scheduling/apps/managed_directories/token_mounts.ts";
-import { nearest } from "../../spec/directory_volumes.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { type AccessRule, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { type Principal, principalOf, slotHolder } from "../../rpc/principal.ts";
-import { checkVolumeRole } from "../../storage/volumes/managed_directory_access.ts";
+import { principalOf, slotHolder } from "../../rpc/principal.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import type { Restorer } from "../../storage/backups/restorer.ts";
@@ -32,6 +28,7 @@ import type { VolumeOperations } from "../../storage/volumes/operations.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { MAX_ARCHIVES } from "../../storage/volumes/volume_service.ts";
 import type { Offsite } from "../offsite/offsite.ts";
+import { checkPath } from "./path_access.ts";
 import { listFiles, openArchive, type SnapshotFile } from "./snapshot_files.ts";
 import { findVolumePath, type Sources } from "./volume_path.ts";
 
@@ -69,7 +66,10 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       const { volume, path } = findVolumePath(request, sources);
       const { signal } = context;
       const snapshot = await selectBackup({ volume, request, signal }, options);
-      checkPath({ volume: snapshot.volume, path }, { ...options, client: principalOf(context) });
+      checkPath({ volume: snapshot.volume, path, isRecursive: false }, {
+        ...options,
+        client: principalOf(context),
+      });
       const backup = backupMessage(snapshot);
       const files: BackupFile[] = [];
       try {
@@ -92,7 +92,10 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
         throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
       }
       const snapshot = await selectBackup({ volume, request, signal }, options);
-      checkPath({ volume: snapshot.volume, path }, { ...options, client: principalOf(context) });
+      checkPath({ volume: snapshot.volume, path, isRecursive: true }, {
+        ...options,
+        client: principalOf(context),
+      });
       const name = posix.basename(posix.resolve("/", request.name || request.path)) || ".";
       try {
         const { isFolder, sizeBytes: totalBytes, archive } = await openArchive(
@@ -107,21 +110,6 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       }
     },
   };
-}
-
-/**
- * Throws `denied` if a client that is not an administrator tries to read files from the backup of a managed
- * directory, unless the client could also reach these files through a service that mounts them.
- */
-function checkPath(
-  { volume, path }: { volume: string; path: string },
-  { apps: store, client }: BackupFilesOptions & { client?: Principal },
-): void {
-  const folders = store.folders(ownerByName(volume));
-  const mounts = folders.rootMounts.map(({ mount }) => mount!).filter(({ source }) => source === volume);
-  const mount = nearest(path, mounts.map((each) => ({ ...each, path: posix.resolve("/", each.subpath) })));
-  if (mount === undefined) checkVolumeRole(volume, { verb: "read that path of", client });
-  else checkMountRole({ mounts: [mount] }, { store, folders, client });
 }
 
 /**

@@ -9,6 +9,7 @@ import {
 import { isWithin } from "../../../../runtime/volumes/names.ts";
 import { isRoot, type Principal } from "../../../rpc/principal.ts";
 import { namedNode } from "../../../spec/directories.ts";
+import { hiddenPaths } from "../../../spec/home/hidden_paths.ts";
 import { mountName } from "../../../spec/home/mount_sources.ts";
 import {
   homeProblem,
@@ -187,6 +188,12 @@ function nodeMounts(
     const before = folders.rootMounts.filter((each) => each.service === service);
     if (!isChosen(service) && before.some(({ leftAt }) => leftAt !== "")) return before;
     return template!.mounts.filter((mount) => isOfNode(mount, folders))
-      .map((mount) => create(ServiceMountSchema, { service, mount }));
+      .map((mount) =>
+        create(ServiceMountSchema, {
+          service,
+          mount,
+          hiddenPaths: hiddenPaths(mount, { request: template!, folders }),
+        })
+      );
   });
 }

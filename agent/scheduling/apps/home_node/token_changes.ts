@@ -11,6 +11,7 @@ import { tokenProblem } from "../../../spec/home/project_home.ts";
 import { refusal } from "../check_application.ts";
 import { changesTemplate, startsReplicas } from "../core/releases.ts";
 import { checkMounts, type StoredMounts } from "../managed_directories/token_mounts.ts";
+import { checkProjectImages } from "./project_images.ts";
 
 /** The client that requests a change of an application, and the kind of change. */
 export interface Author {
@@ -51,7 +52,8 @@ export function checkAuthor(
 
 /**
  * Throws `denied` if a client with an API token defines, changes or starts a service that would mount more
- * than it did when the root user last deployed the application.
+ * than it did when the root user last deployed the application. Also throws the errors of
+ * {@linkcode checkProjectImages}.
  */
 export function checkReleases(
   name: string,
@@ -69,6 +71,14 @@ export function checkReleases(
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)
   );
   checkMounts(affected.map(({ service }) => service!), { store, folders: store.folders(name), action });
+  for (const { service } of affected) {
+    const before = earlier.find((each) => each.service!.name === service!.name)?.service!.template;
+    checkProjectImages(service!.template!, {
+      store,
+      client,
+      service: { application: name, name: service!.name, before },
+    });
+  }
 }
 
 /**

@@ -12,10 +12,12 @@ import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_name
 import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
 import { overlaps } from "../../../spec/directories.ts";
+import { hiddenPaths, isHidden } from "../../../spec/home/hidden_paths.ts";
 import { mountName } from "../../../spec/home/mount_sources.ts";
 import { controlsProject, hostPathOf, limitsTokens } from "../../../spec/home/project_home.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import { refusal } from "../check_application.ts";
+import { checkProjectImages } from "../home_node/project_images.ts";
 
 /** Matches paths through kernel symlinks that can lead anywhere, such as /proc/1/root. */
 const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
@@ -40,7 +42,7 @@ interface Asking {
 
 /**
  * Throws `denied` if a client with an API token gives a service access to protected host paths that the same
- * service did not mount in root's latest deployment.
+ * service did not mount, or hid under another mount, in root's latest deployment.
  */
 export function checkMounts(
   services: readonly Service[],
@@ -49,14 +51,16 @@ export function checkMounts(
   const byName = store.allDirectories();
   const all = [folders, ...byName.values()];
   for (const { name, template } of services) {
-    const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
+    const granted = folders.rootMounts.filter(({ service }) => service === name);
     const excess = template!.mounts.find((mount) =>
       // Find a mount that a client with an API token may not add. It may not mount anything inside a project
       // directory. If root has granted this application host paths, it may not mount other host paths either,
       // because such a path could be a symbolic link to a granted one.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) =>
-        isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })
+        isGrantedBy(mount, { granted: each.mount!, folders }) &&
+        isOnSameNode(mount, { granted: each.mount!, folders }) &&
+        each.hiddenPaths.every((path) => isHidden(path, hiddenPaths(mount, { request: template!, folders })))
       )
     ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
@@ -71,9 +75,14 @@ export function checkMounts(
 
 /**
  * Throws `denied` if a client with an API token requests a standalone workload or a schedule that mounts
- * files from a Compose project's directory.
+ * files from a Compose project's directory. Also throws the errors of {@linkcode checkProjectImages}.
  */
-export function checkSpawn(
+export function checkSpawn(request: VmSpawnRequest, asking: Asking): void {
+  checkProjectFiles(request, asking);
+  checkProjectImages(request, asking);
+}
+
+function checkProjectFiles(
   { mounts, files }: Pick<VmSpawnRequest, "mounts" | "files">,
   { store, client }: Asking,
 ): void {
@@ -143,7 +152,7 @@ export function checkEntry(
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );
-  checkSpawn({ mounts: further, files: [] }, { store, client });
+  checkProjectFiles({ mounts: further, files: [] }, { store, client });
   const withdrawn = further.find((mount) => limitsTokens(folders) && isOfNode(mount, folders));
   if (withdrawn === undefined) return;
   throw refusal(
