@@ -72,7 +72,7 @@ export function checkReleases(
   );
   checkMounts(affected.map(({ service }) => service!), { store, folders: store.folders(name), action });
   for (const { service } of affected) {
-    const before = earlier.find((each) => each.service!.name === service!.name)?.service!.template;
+    const before = earlier.find((each) => each.service!.name === service!.name)?.service?.template;
     checkProjectImages(service!.template!, {
       store,
       client,
