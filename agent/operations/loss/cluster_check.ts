@@ -76,7 +76,7 @@ import type { ProbedFindings } from "./list/probed_findings.ts";
 import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Outage, outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
-import { settingFindings } from "./core/setting_findings.ts";
+import { privateUrlFindings, settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
 import { quarantineFindings, renewalFindings, scheduleFindings } from "./core/maintenance_findings.ts";
 import type { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
@@ -311,6 +311,7 @@ export class ClusterCheck {
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
         .filter(({ subject }) => domainsOf(workloads).has(subject)),
       ...visitorFindings({ ...snapshot, workloads }),
+      ...privateUrlFindings(applications, snapshot),
       ...firewalls.sort(compareFindings),
     ];
     const subjects = new Set([name, ...workloads.map((each) => ownerOf(each).subject)]);
@@ -380,6 +381,7 @@ export class ClusterCheck {
       ...this.#maintenanceFindings(),
       ...ingressFindings(snapshot, domains),
       ...visitorFindings(snapshot),
+      ...privateUrlFindings(applications, snapshot),
       ...settingFindings(this.#options.settings.differing()),
       ...openAccessFindings(this.#options.insecure),
     ];

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import http2 from "node:http2";
-import type { AddressInfo } from "node:net";
+import type { ClientHttp2Session } from "node:http2";
 import { local, pair, TestNode } from "../hop/test_node.ts";
 import { answerOf, withSession } from "../testing/http2.ts";
 import { echo, RawConnection, TestUpstream } from "../testing/support.ts";
@@ -19,7 +18,7 @@ async function statusOf(port: number, { host, client }: { host: string; client: 
   return status;
 }
 
-async function ask(session: http2.ClientHttp2Session, { host, client }: { host: string; client: string }) {
+async function ask(session: ClientHttp2Session, { host, client }: { host: string; client: string }) {
   const fields = { ":path": "/", ":authority": host, "x-forwarded-for": client };
   return (await answerOf(session.request(fields, { endStream: true }))).headers[":status"];
 }
@@ -46,15 +45,11 @@ Deno.test("private names are unknown to the internet until a base URL is set", a
 });
 
 Deno.test("a visitor neither wakes a private HTTP/2 service nor shares a connection to it", async () => {
-  const server = http2.createServer((_, response) => response.end());
-  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
-  await using _ = {
-    [Symbol.asyncDispose]: () => new Promise<void>((resolve) => server.close(() => resolve())),
-  };
+  await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen() {} }, () => new Response());
   await using node = await TestNode.open(SETTINGS);
   const { proxy, port } = node;
   await proxy.apply([{
-    ...node.route(local(server.address() as AddressInfo)),
+    ...node.route(local(server.addr)),
     isPrivate: true,
     isHttp2: true,
   }]);

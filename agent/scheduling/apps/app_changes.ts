@@ -85,7 +85,12 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(action, "invalid", problem);
       return {
         services,
-        warnings: checkRoutes(services, { ...options, current: before, action }),
+        warnings: checkRoutes(services, {
+          ...options,
+          current: before,
+          action,
+          areUrlsPublic: this.#options.urls.arePublic,
+        }),
         sources: create(MountSourcesSchema, { choices }),
         // A rollback also restores the earlier revision's Compose files. If the application has a project
         // directory on a node (its home node), restore the files only if the client is an admin. A less

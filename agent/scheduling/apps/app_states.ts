@@ -21,6 +21,7 @@ import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions
 import { pinnedDirectories } from "../../spec/directories.ts";
 import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { privateUrlPort } from "../../spec/routing.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { pendingMoveSentences } from "../../cluster/state/core/pending_move_text.ts";
 import type { PublishedMapping } from "../../spec/ports.ts";
@@ -125,7 +126,7 @@ export class AppStates {
       troubles: problems.map(({ text }) => text),
       problem: rollout?.phase === "failed" ? rollout.problem + keptText(name, this.#options) : "",
       services,
-      urls: hasUrls ? urls.of(name) : [],
+      ...hasUrls && urls.withPrivate(name),
       copies: shown?.copies,
       minCopies: shown?.minCopies,
       pendingMoves: pendingMoveSentences(instances),
@@ -152,6 +153,7 @@ export class AppStates {
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
       stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
       workloadIds: replicaIds,
+      hasPrivateUrl: privateUrlPort(template) !== undefined && !this.#options.urls.arePublic,
       volumes: Object.fromEntries([
         ...primaries.map(({ name, nodeName }) => [name, nodeName]),
         ...directories,
@@ -266,7 +268,7 @@ function revisionState(
 export interface AppUrlsOptions {
   store: AppStore;
   manager: Pick<WorkloadManager, "url" | "domainUrl">;
-  settings: { readonly current: { baseDomain: string } };
+  settings: { readonly current: { baseDomain: string; areUrlsPublic?: boolean } };
   /** Returns this node's IP address in the cluster. */
   ownAddress: () => string;
   /**
@@ -284,9 +286,16 @@ export class AppUrls {
     this.#options = options;
   }
 
+  /** Whether the owner has set a base URL, so that the URLs of bare ports are public too. */
+  get arePublic(): boolean {
+    return this.#options.settings.current.areUrlsPublic === true;
+  }
+
   /** Returns the fields of a `RolloutOutcome` that tell the user where to reach the application. */
-  outcome(application: string): Pick<RolloutOutcome, "urls" | "nodeHost" | "unregisteredDomain"> {
-    return { urls: this.of(application), ...this.#hosts() };
+  outcome(
+    application: string,
+  ): Pick<RolloutOutcome, "urls" | "privateUrls" | "nodeHost" | "unregisteredDomain"> {
+    return { ...this.withPrivate(application), ...this.#hosts() };
   }
 
   #hosts() {
@@ -303,6 +312,11 @@ export class AppUrls {
    * unregistered base domain is returned only if the service cannot be reached by a domain or an IP address.
    */
   of(application: string): string[] {
+    return this.withPrivate(application).urls;
+  }
+
+  /** Returns the URLs of {@linkcode of}, and those among them that answer only on a node or in a private network. */
+  withPrivate(application: string): Pick<AppState, "urls" | "privateUrls"> {
     const { store, manager, floatingAddress } = this.#options;
     const rollout = store.rollout(application)?.value;
     const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
@@ -310,12 +324,14 @@ export class AppUrls {
       .filter((service) => replicaCount(service) > 0).map((service) => ({
         ...specOf(service),
         name: service.name,
+        isPrivate: !this.arePublic && privateUrlPort(service.template!) !== undefined,
       }));
     const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     const { nodeHost, unregisteredDomain } = this.#hosts();
     const ingressHost = floatingAddress === undefined ? nodeHost : urlHost(floatingAddress);
-    return services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
-      const id = named.length === 1 ? application : serviceLabel(application, name);
+    const idOf = (name: string) => named.length === 1 ? application : serviceLabel(application, name);
+    const urls = services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
+      const id = idOf(name);
       const host = unregisteredDomain === ""
         ? `${id}.${this.#options.settings.current.baseDomain}`
         : ingressHost;
@@ -345,6 +361,12 @@ export class AppUrls {
       ];
       return [...proxied.length > 0 ? proxied : [urlOf("")], ...direct];
     });
+    const origins = services.filter(({ isPrivate }) => isPrivate)
+      .map(({ name, ports, ownPorts }) => manager.url({ id: idOf(name), spec: { ports, ownPorts } }));
+    return {
+      urls,
+      privateUrls: urls.filter((url) => origins.some((each) => `${url}/`.startsWith(`${each}/`))),
+    };
   }
 }
 

@@ -162,6 +162,7 @@ function garbageOf(store: AppStore, take: AppGarbageOptions["locks"]["take"] = g
 function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[] = []): AppChanges {
   return new AppChanges(fake<AppChangesOptions>({
     view: { liveNodes: () => nodes },
+    urls: { arePublic: false },
     garbage: garbageOf(store),
     store,
     locks: { take: granted },
@@ -461,7 +462,7 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);
   const states = new AppStates(
-    { store, imageChoice, core: { replicas: () => [] }, urls: { of: () => [] } } as never,
+    { store, imageChoice, core: { replicas: () => [] }, urls: { withPrivate: () => ({}) } } as never,
   );
   const changes = states.list("shop")[0].revisions.slice(-3).map(({ changes }) =>
     changes.map(({ action }) => action).join()
@@ -482,7 +483,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
     imageChoice,
     core: { replicas: () => [] },
     volumeRecords: {},
-    urls: { of: () => [], outcome: () => ({}) },
+    urls: { withPrivate: () => ({}), outcome: () => ({}) },
   };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
@@ -508,7 +509,7 @@ async function afterRollout() {
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const done = create(AppRolloutSchema, { revision: "1-a", serving: "1-a", phase: "done" });
   await store.putRollout("shop", done, undefined);
-  return { store, core: { replicas: () => [] }, urls: { of: () => [], outcome: () => ({}) } };
+  return { store, core: { replicas: () => [] }, urls: { withPrivate: () => ({}), outcome: () => ({}) } };
 }
 
 Deno.test("an application whose revision has not arrived is not taken for one without services", async () => {

@@ -257,6 +257,7 @@ export function openApps(options: AppsOptions): Apps {
     takeOverUnused: options.takeOverUnused,
   });
   const changes = new AppChanges({
+    urls,
     nodeName,
     dataGuard,
     garbage,

@@ -58,14 +58,14 @@ export async function apps(
 function overview(applications: readonly AppState[]): string {
   const table = formatTable(
     ["NAME", "REVISION", "STATUS", "READY", "URL"],
-    applications.map(({ name, revision, status, problem, services, urls }) => {
+    applications.map(({ name, revision, status, problem, services, ...application }) => {
       const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
       return [
         name,
         revisionText(revision),
         statusText({ status, problem, services }),
         `${ready}/${replicas}`,
-        urls.join(" "),
+        urlTexts(application).join(" "),
       ];
     }),
   );
@@ -124,6 +124,10 @@ function sum(services: readonly ServiceState[], field: "ready" | "replicas"): nu
   return services.reduce((total, service) => total + service[field], 0);
 }
 
+function urlTexts({ urls, privateUrls }: Pick<AppState, "urls" | "privateUrls">): string[] {
+  return urls.map((url) => privateUrls.includes(url) ? `${url} (private)` : url);
+}
+
 function revisionText(revision: bigint): string {
   return revision === 0n ? "" : String(revision);
 }
@@ -132,7 +136,7 @@ function details(
   application: AppState,
   { operations, situation, nowMs }: { operations: string[]; situation: string; nowMs: number },
 ): string {
-  const { name, problem, troubles, services, revisions, urls, home } = application;
+  const { name, problem, troubles, services, revisions, home } = application;
   const remarks = [
     ...mergeSentences(troubles),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
@@ -144,7 +148,7 @@ function details(
     ...volumeLines([application]),
     ...operations,
     ...imageLines(application),
-    ...urls,
+    ...urlTexts(application),
   ];
   return [
     (formatLines([`${name}: ${statusText(application)}`]) + situation + formatLines(remarks)).replace(
@@ -196,6 +200,7 @@ function appJson(
     services,
     revisions,
     urls,
+    privateUrls,
     copies,
     minCopies,
     home,
@@ -210,6 +215,7 @@ function appJson(
     troubles: troubles.length > 0 ? troubles : undefined,
     pendingMoves: pendingMoves.length > 0 ? pendingMoves : undefined,
     urls,
+    privateUrls: privateUrls.length > 0 ? privateUrls : undefined,
     copies: copies || undefined,
     minCopies: minCopies || undefined,
     home: home && {

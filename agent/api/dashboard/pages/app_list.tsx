@@ -47,7 +47,9 @@ export function AppCards({ cluster, limit = Infinity }: { cluster: Cluster; limi
   );
 }
 
-function AppCard({ app: { name, status, problem, revision, services, urls } }: { app: AppState }) {
+function AppCard(
+  { app: { name, status, problem, revision, services, urls, privateUrls } }: { app: AppState },
+) {
   return (
     <li class="card">
       <div class="head">
@@ -67,21 +69,26 @@ function AppCard({ app: { name, status, problem, revision, services, urls } }: {
         ))}
       </ul>
       <small>Revision {String(revision)}</small>
-      <Urls urls={urls} />
+      <Urls urls={urls} privateUrls={privateUrls} />
     </li>
   );
 }
 
 /** Links to the addresses of an application. */
-export function Urls({ urls }: { urls: readonly string[] }) {
+export function Urls({ urls, privateUrls }: Pick<AppState, "urls" | "privateUrls">) {
   if (urls.length === 0) return null;
   return (
     <p class="urls">
       <Icon name="globe" />
       {urls.map((url) => (
-        /^https?:\/\//.test(url)
-          ? <a key={url} href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
-          : <span key={url}>{url}</span>
+        <span key={url}>
+          {/^https?:\/\//.test(url)
+            ? <a href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
+            : url}
+          {privateUrls.includes(url) && (
+            <small title="For clients on a node or in a private network">&nbsp;(private)</small>
+          )}
+        </span>
       ))}
     </p>
   );

@@ -58,7 +58,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
           </div>
         )}
       </div>
-      {app && <Urls urls={app.urls} />}
+      {app && <Urls urls={app.urls} privateUrls={app.privateUrls} />}
       {problem && <p class="problem" role="alert">{problem}</p>}
       {app?.pendingMoves.map((text) => <p key={text}>{text}</p>)}
       {app && <ProblemList cluster={cluster} application={app.name} />}

@@ -33,7 +33,7 @@ const TOPICS = {
     "firewall",
     "move",
   ],
-  application: ["application", "replicas", "rollout", "folder", "home", "data"],
+  application: ["application", "replicas", "rollout", "folder", "home", "data", "url"],
   workload: ["workload"],
   volume: ["copies", "volume", "restore", "missing", "damage", "deleted-files"],
   domain: ["domain", "certificate"],

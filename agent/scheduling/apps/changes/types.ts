@@ -23,6 +23,7 @@ import type { Uniqueness } from "../../placement/uniqueness.ts";
 import type { AppCopiesOptions } from "../app_copies.ts";
 import type { AppGarbage } from "../app_garbage.ts";
 import type { AppLocks } from "../app_locks.ts";
+import type { AppUrls } from "../app_states.ts";
 import type { AppStore } from "../app_store.ts";
 import type { AppVolumes } from "../app_volumes.ts";
 import type { AppsView } from "../core/apps_core.ts";
@@ -42,6 +43,7 @@ export interface AppChangesOptions
     Pick<ExternalVolumesOptions, "volumes"> {
   images: Pick<Images, "declaredVolumes">;
   store: AppStore;
+  urls: Pick<AppUrls, "arePublic">;
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;

@@ -1,11 +1,13 @@
 /**
  * Finds the protections of routes that one revision has and another lacks. The protections are those of
  * `protectionsVersion`: allow lists, passwords, blocked and excluded paths, and overwritten request headers.
+ * Protective response headers, CORS and the privacy of a bare port's URL count too.
  */
 
-import type { HttpRoute } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { HttpRoute, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { isPrivateAddress } from "../../../../runtime/network/private_address.ts";
 import { parseNetwork, trustedProxies } from "../../../proxy/routing/forwarded.ts";
 import {
   appliesTo,
@@ -16,8 +18,17 @@ import {
   type PathRule,
 } from "../../../proxy/rules/path_rule.ts";
 import { coversDomain } from "../../../spec/domain.ts";
-import { parseRoute, usesHttp } from "../../../spec/routing.ts";
+import { isAnyAddress } from "../../../spec/ports.ts";
+import {
+  allDomainsOf,
+  httpPortsOf,
+  isPrivatePort,
+  parseRoute,
+  privateUrlPort,
+  usesHttp,
+} from "../../../spec/routing.ts";
 import type { Current } from "./current.ts";
+import { weakerResponses } from "./weaker_responses.ts";
 
 /** Maximum number of weakened protections that an error names. The others are counted. */
 const MAX_NAMED = 10;
@@ -31,14 +42,21 @@ type Route = PathRule & { service: string };
  */
 export function checkRoutes(
   restored: readonly Service[],
-  { current, action, acceptsWeakerRoutes }: {
+  { current, action, areUrlsPublic, acceptsWeakerRoutes }: {
     current: Current;
+    areUrlsPublic: boolean;
     action: string;
     acceptsWeakerRoutes?: boolean;
   },
 ): string[] {
   const present = current.bases.map(({ services }) => services.map(({ service }) => service!));
-  const losses = [...new Set(present.flatMap((services) => weakerRoutes(services, restored)))];
+  const losses = [
+    ...new Set(
+      present.flatMap((
+        services,
+      ) => [...weakerRoutes(services, restored), ...areUrlsPublic ? [] : openedUrls(services, restored)]),
+    ),
+  ];
   if (losses.length === 0 || acceptsWeakerRoutes) return losses;
   const more = losses.length > MAX_NAMED ? `; and ${losses.length - MAX_NAMED} more` : "";
   const message = `Cannot ${action}: ${losses.slice(0, MAX_NAMED).join("; ")}${more}. ` +
@@ -66,6 +84,32 @@ export function weakerRoutes(present: readonly Service[], restored: readonly Ser
     }
   }
   return [...sentences];
+}
+
+/**
+ * Returns a sentence for each of the `present` services whose bare port is private, and would be open to the
+ * internet with the `restored` services.
+ */
+export function openedUrls(present: readonly Service[], restored: readonly Service[]): string[] {
+  return present.flatMap(({ name, template }) => {
+    const port = privateUrlPort(template!);
+    const next = restored.find((each) => each.name === name)?.template;
+    if (port === undefined || next === undefined || isPublic(template!, port)) return [];
+    const isOpened = allDomainsOf(next).length > 0 || isPublic(next, port);
+    return isOpened ? `the service "${name}", whose URL is private, would be open to the internet` : [];
+  });
+}
+
+/** Whether an explicit host port leads from the internet to a container port. */
+function isPublic(template: VmSpawnRequest, port: number): boolean {
+  const isProxied = Object.entries(httpPortsOf(template)).some(([hostPort, target]) =>
+    target === port && !isPrivatePort(Number(hostPort), template)
+  );
+  return isProxied ||
+    template.publish.some(({ protocol, hostAddress, port: first, count }) =>
+      protocol !== "udp" && first <= port && port < first + (count || 1) &&
+      (isAnyAddress(hostAddress) || !isPrivateAddress(hostAddress))
+    );
 }
 
 /** Returns a service's routes. A service that is exposed without routes has open ones. */
@@ -141,7 +185,7 @@ function lostProtections(old: PathRule, next: PathRule): string[] {
   const namesOf = ({ requestHeaders = [] }: PathRule) =>
     new Set(requestHeaders.map(({ name }) => name.toLowerCase()));
   for (const name of namesOf(old).difference(namesOf(next))) lost.push(`let clients set the header ${name}`);
-  return lost;
+  return [...lost, ...weakerResponses(old, next)];
 }
 
 /** Whether one of the `networks` contains a whole network. */

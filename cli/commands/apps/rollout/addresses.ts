@@ -9,10 +9,14 @@ const ADDRESS = /^(\w+:\/\/|)(\[[^\]]*\]|[^:/]*)(.*)$/;
 /**
  * Returns one line per address of an application, in the form that works from the user's machine. A node
  * knows only its cluster address, which may be private, so that is replaced with the host through which the
- * user connected. A name without a DNS record is shown as a curl command.
+ * user connected. A name without a DNS record is shown as a curl command. A private URL keeps the cluster
+ * address, because it may not answer at the user's host.
  */
 export function addressLines(
-  { urls, nodeHost, unregisteredDomain }: Pick<RolloutOutcome, "urls" | "nodeHost" | "unregisteredDomain">,
+  { urls, privateUrls, nodeHost, unregisteredDomain }: Pick<
+    RolloutOutcome,
+    "urls" | "privateUrls" | "nodeHost" | "unregisteredDomain"
+  >,
   { api, io }: { api: Pick<Api, "address">; io: Pick<Io, "env"> },
 ): string[] {
   const [, scheme, apiHost] = ADDRESS.exec(api.address.replace(/(?<=^ssh:\/\/).*@/, ""))!;
@@ -28,7 +32,10 @@ export function addressLines(
     if (name === nodeHost) return `${scheme}${host}${rest}`;
     if (isOwnMachine(name)) return `${url} (only on a node)`;
     const isUnregistered = unregisteredDomain !== "" && name.endsWith(`.${unregisteredDomain}`);
-    return isUnregistered ? `curl --connect-to ::${host}: ${url}` : url;
+    const isPrivate = privateUrls.includes(url);
+    const via = isPrivate ? nodeHost : host;
+    const line = isUnregistered ? `curl --connect-to ::${via}: ${url}` : url;
+    return isPrivate ? `${line}  # for clients on a node or in a private network` : line;
   });
 }
 

@@ -1,8 +1,15 @@
 import assert from "node:assert/strict";
 import { addressLines } from "./addresses.ts";
 
-function lines(urls: string[], { address = "127.0.0.1:8000", ssh }: { address?: string; ssh?: string } = {}) {
-  const outcome = { urls, nodeHost: "10.0.0.1", unregisteredDomain: "localhost" };
+function lines(
+  urls: string[],
+  { address = "127.0.0.1:8000", ssh, privateUrls = [] }: {
+    address?: string;
+    ssh?: string;
+    privateUrls?: string[];
+  } = {},
+) {
+  const outcome = { urls, privateUrls, nodeHost: "10.0.0.1", unregisteredDomain: "localhost" };
   return addressLines(outcome, { api: { address }, io: { env: () => ssh } });
 }
 
@@ -20,5 +27,12 @@ Deno.test("an address that a browser elsewhere cannot open says how to reach it"
     "https://shop.example.org",
     "curl --connect-to ::10.0.0.1: http://shop.localhost/a",
     "127.0.0.1:5432 (only on a node)",
+  ]);
+});
+
+Deno.test("a private URL says so, and is not shown at a host that may be public", () => {
+  const privateUrls = ["http://shop.localhost"];
+  assert.deepEqual(lines(privateUrls, { address: "ssh://root@n1.example.org", privateUrls }), [
+    "curl --connect-to ::10.0.0.1: http://shop.localhost  # for clients on a node or in a private network",
   ]);
 });
