@@ -6,6 +6,7 @@ import {
   type Service,
   ServiceMountSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isWithin } from "../../../../runtime/volumes/names.ts";
 import { isRoot, type Principal } from "../../../rpc/principal.ts";
 import { namedNode } from "../../../spec/directories.ts";
@@ -80,7 +81,7 @@ export class ProjectGuard {
         throw refusal(
           action,
           "precondition",
-          `this is the new project directory of "${owner}"; add -p ${owner}`,
+          `this is the new project directory of "${owner}"; add ${commandLine`-p ${owner}`}`,
         );
       }
     }
