@@ -26,7 +26,7 @@ const WITH_REAL_PARTS = [
   "agent/proxy/hop/(hop|membership|sessions|websocket)",
   "agent/proxy/http1/(connection|cut|early_response|limits)",
   "agent/proxy/http2/(connection|faults|grpc_interop|passthrough)",
-  "agent/proxy/(io/closer|relay/(proxy_protocol|relays)|rules/admission|sleep/local_workloads|telemetry/access_log)",
+  "agent/proxy/(io/closer|relay/(proxy_protocol|relays)|rules/(admission|private_names)|sleep/local_workloads|telemetry/access_log)",
   "agent/proxy/routing/(forwarded|host_names|route_kinds|services|temporary_unavailability)",
   "agent/proxy/(tls/\\w+|upstream/(exchange|hostile_workload))",
   // They wait for the real clock, or for many syncs of the disk.
