@@ -11,6 +11,7 @@ import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { DurableState } from "../cluster/state/durable.ts";
 import { probePort } from "../cluster/state/machine_probe.ts";
 import type { RequestRecords } from "../cluster/state/request_records.ts";
+import type { SealedLabels } from "../cluster/state/sealed_labels.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../cluster/state/state_fetcher.ts";
 import type { ClusterConfig } from "../config.ts";
@@ -48,6 +49,7 @@ export interface ClusterEffectsOptions {
   events: ClusterEvents;
   audit: Pick<Audit, "record">;
   view: Pick<ClusterView, "nodeName">;
+  labels: Pick<SealedLabels, "refresh">;
   beacon: Pick<Beacon, "refused">;
   recordSync: Pick<RecordSync, "heard">;
   watcher: Pick<AppWatcher, "replicasChanged">;
@@ -121,6 +123,8 @@ export class ClusterEffects {
         return this.#options.recordSync.heard(effect.nodeId, effect.digest);
       case "save-tombstones":
         return durable.saveTombstones(() => core.tombstones());
+      case "feature-level":
+        return this.#options.labels.refresh();
       case "routes":
         return this.#background(() => manager.syncRoutes());
       case "application":

@@ -67,12 +67,13 @@ export function connectGossip({ config, nodeId, log }: NodeContext, receivers: G
 
 /** Passes membership changes, user events and queries from gossip to the cluster core and the other receivers. */
 function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, log: Log): void {
-  const { membership, core, driver, routes, events, recordSync, network, durable } = cluster;
+  const { membership, core, driver, routes, events, recordSync, network, durable, labels } = cluster;
   const { answers, logs } = scheduling.forwarding;
   const membersChanged = () => {
     network.changed();
     if (routes.haveMoved()) void manager.syncRoutes();
     driver.input((nowMs) => core.members(nowMs, [...membership.members().values()]));
+    labels.refresh();
     if (membership.members().size > 1) durable.notePeers();
   };
   membership.listen({
@@ -136,11 +137,13 @@ async function forwardWorkloadEvents(
  * is disposed.
  */
 function followGossip(
-  { records, members, network, hop, membership, view, events, locks }: ClusterSubsystem,
+  { records, members, network, hop, membership, view, events, locks, labels }: ClusterSubsystem,
   { placement: { local }, addresses, log }: { placement: Placement; addresses: NodeAddresses; log: Log },
 ): Disposable {
+  members.onSecretsChanged = () => labels.refresh();
   membership.serf.listen((event) => {
     if (event.kind !== "keyring") return;
+    labels.refresh();
     hop.renew();
     records.reseal().catch((error) =>
       log.error("cannot encrypt the records with the new key", { reason: reasonOf(error) })

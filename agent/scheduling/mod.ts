@@ -146,6 +146,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   stack.add(openDockerSocket({
     node: { id: nodeId, name: nodeName, version: node.version },
     core: cluster.core,
+    labels: cluster.labels,
     apps: appStore,
     discovery: options.discovery,
     engine,

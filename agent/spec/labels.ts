@@ -16,9 +16,17 @@ import type { Principal } from "../rpc/principal.ts";
  */
 export const ALL_LABELS_HEADER = "hypercore-all-labels";
 
-/** Returns all labels of a service, including those with credentials. */
+/** Returns all labels of a service, including the private ones. */
 export function allLabels({ privateLabels, template }: Service): Record<string, string> {
   return { ...privateLabels, ...template!.labels };
+}
+
+/** Returns a service with the selected labels in `privateLabels`, and all others in its template. */
+export function withPrivateLabels(service: Service, isPrivate: (name: string) => boolean): Service {
+  const all = Object.entries(allLabels(service));
+  const labels = Object.fromEntries(all.filter(([name]) => !isPrivate(name)));
+  const privateLabels = Object.fromEntries(all.filter(([name]) => isPrivate(name)));
+  return { ...service, template: { ...service.template!, labels }, privateLabels };
 }
 
 /** Returns the labels that the Docker socket shows for a service, or undefined if it must not list the service. */

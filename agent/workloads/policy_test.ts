@@ -97,7 +97,9 @@ Deno.test("concurrent spawns never exceed a quota", async () => {
   const results = await Promise.allSettled(spawns);
   assert.equal(results.filter(({ status }) => status === "fulfilled").length, 2);
   for (const result of results) {
-    if (result.status === "rejected") assert.match(result.reason.message, /team=a has 2 of 2 workloads/);
+    if (result.status === "rejected") {
+      assert.match(result.reason.message, /this value of "team" has 2 of 2 workloads/);
+    }
   }
 });
 

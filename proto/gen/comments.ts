@@ -229,6 +229,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.copy_problem": "Why the edits of the replica's mounted files could not be stored for other nodes, so that a failover\nwould bring older files back. Empty if the latest attempt has succeeded.",
   "cluster.services.api.WorkloadState.exposed_port": "Lowest TCP port in the image's `EXPOSE` declarations. Zero if there is none, before the first start, and\nfor containers that 0.4.0 has created.",
   "cluster.services.api.WorkloadState.pending_move": "Set while the workload is to leave its node and has not moved yet. Never set by nodes that run 0.4.0.",
+  "cluster.services.api.WorkloadState.sealed_labels": "Only between nodes: a VmSpawnRequest with the fields `labels` and `is_listed`, which source_request then\nlacks. It is encrypted with the key of the cluster's records, and begins with that key's id.",
   "cluster.services.api.PendingMove.cause": "Why the workload is to leave its node: \"drain\", \"failed-starts\" or \"failing-volume\".",
   "cluster.services.api.PendingMove.reason": "What the move is waiting for, or why the latest attempt has failed.",
   "cluster.services.api.PendingMove.is_blocked": "Whether the move may need an operator. False while it is in progress, or waits for its turn.",

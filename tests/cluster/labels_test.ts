@@ -14,7 +14,7 @@ const AS_ROOT = { headers: { authorization: `Bearer ${TOKEN}` } };
 const TEMPLATE = { imageRef: "web:1", health: { test: ["CMD", "true"] } };
 const USERS = "traefik.http.middlewares.auth.basicauth.users";
 const PUBLIC = { "traefik.enable": "true" };
-const LABELS = {
+const PLAIN = {
   ...PUBLIC,
   [USERS]: "ann:{SHA}hunter2AAAAAAAAAAAAAAAAAAAA=",
   "homepage.widget.key": "hunter2",
@@ -23,6 +23,9 @@ const LABELS = {
   "push.url": "https://push.test/message?token=hunter2",
   "traefik.http.routers.api.rule": "Header(`X-Key`, `hunter2`)",
   "shoutrrr.url": "smtp://ann:hunter2@mail.test",
+};
+const LABELS = {
+  ...PLAIN,
   "other.tls.domains[0].main": "shop.test",
   "description": "two\nlines",
   "long": "x".repeat(1_000),
@@ -50,25 +53,38 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
   const workloads = async () => (await clientOf(node, ClusterService).list({}, AS_ROOT)).states[0].workloads;
   const token = (await cli("token create ci --role operate --scope shop,shop-* --image web")).out.trim();
 
-  await t.step("labels with credentials or beyond the limits are stored, but not published", async () => {
+  await t.step("all labels are stored, and those within the limits reach the replicas", async () => {
     const many = Object.fromEntries(Array.from({ length: 100 }, (_, index) => [`k${index}`, ""]));
     await write({ ...LABELS, ...many }, { deploy: { labels: { swarm: "1", k0: "loses" } } });
     await cli("up");
     assert.deepEqual(listed(), { ...LABELS, ...many, swarm: "1" });
     await write(LABELS);
     await cli("up");
-    assert.deepEqual((await workloads()).at(-1)!.sourceRequest!.labels, PUBLIC);
-    assert.doesNotMatch(JSON.stringify(await node.engine.list()), /hunter2/);
+    assert.deepEqual((await workloads()).at(-1)!.sourceRequest!.labels, PLAIN);
     await write({ long: "x".repeat(MAX_PRIVATE_LABELS_LENGTH) });
     assert.match((await cli("up", { expected: 1 })).all, /"web": its labels have more than/);
   });
 
-  await t.step("a new password replaces no replica, and the plan hides it", async () => {
+  await t.step("an unchanged up keeps the replicas whose labels 0.5.0 has made private", async () => {
+    const { [USERS]: users, ...labels } = PLAIN;
+    const { service } = release();
+    const template = { ...service!.template!, imageDigest: "", labels };
+    const privateLabels = { ...service!.privateLabels, [USERS]: users };
+    const application = { name: "shop", services: [{ ...service!, template, privateLabels }] };
+    await Array.fromAsync(apps.deploy({ application, recreated: ["web"] }, AS_ROOT));
     const { replicaIds } = release();
+    await write(LABELS);
+    await cli("up");
+    assert.deepEqual([release().replicaIds, release().service!.template!.labels], [replicaIds, labels]);
+    assert.deepEqual(listed(), LABELS);
+  });
+
+  await t.step("the plan names a changed label, and hides its value", async () => {
     await write({ ...LABELS, "homepage.widget.key": "hunter3" });
-    assert.doesNotMatch((await cli("up")).all, /hunter/);
+    const { all } = await cli("up");
+    assert.match(all, /label homepage\.widget\.key/);
+    assert.doesNotMatch(all, /hunter/);
     assert.equal(listed()!["homepage.widget.key"], "hunter3");
-    assert.deepEqual(release().replicaIds, replicaIds);
   });
 
   await t.step("a scoped token can update a listed service, but not its labels", async () => {

@@ -122,7 +122,8 @@ Deno.test("a cluster places workloads by policy", async (t) => {
   await t.step("a quota counts workloads of the whole cluster", async () => {
     await assert.rejects(spawn(n3, { labels: { team: "a" } }), {
       code: "denied",
-      message: /^Cannot place "web:1": policy "site" rejects it: permissions\.quotas\[0\]: team=a has 1 of 1/,
+      message:
+        /^Cannot place "web:1": policy "site" rejects it: permissions\.quotas\[0\]: this value of "team" has 1 of 1/,
     });
     assert.equal((await spawn(n3, { labels: { team: "b" } })).node === "n3", false);
   });

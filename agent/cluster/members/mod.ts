@@ -137,6 +137,8 @@ export class Members implements AsyncDisposable {
   #mayBeClone = false;
   /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
   onChange: () => void = () => {};
+  /** Called after each change of those secrets, so that what this node publishes is encrypted with the current one. */
+  onSecretsChanged: () => void = () => {};
 
   private constructor(
     options: MembersOptions,
@@ -160,6 +162,7 @@ export class Members implements AsyncDisposable {
       gossip: { keys: () => this.gossipKeys, replace: (keys) => this.#replaceGossipKeys(keys) },
       changed: async () => {
         this.onChange();
+        this.onSecretsChanged();
         await options.records.reseal();
       },
     });

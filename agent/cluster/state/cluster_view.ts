@@ -22,6 +22,7 @@ import { parseServiceName, replicaName, type ServiceName } from "../../spec/repl
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/instances.ts";
 import type { ListedInstance, NodeSummary } from "./core/reads.ts";
+import type { SealedLabels } from "./sealed_labels.ts";
 import { usesImage } from "../../spec/mounted_images.ts";
 
 /** Status of a workload on an unreachable node. */
@@ -34,18 +35,23 @@ export interface Location {
   nodeId?: string;
 }
 
+export interface ClusterViewOptions {
+  /**
+   * Returns the latest signed report (proof) of a local workload's resource use. The one in the node's
+   * published state can be older.
+   */
+  ownProof: (id: string) => WorkloadProof | undefined;
+  labels: Pick<SealedLabels, "open">;
+}
+
 /** Answers API queries about the whole cluster from this node's view, without calls to other nodes. */
 export class ClusterView {
   readonly #core: ClusterCore;
-  readonly #ownProof: (id: string) => WorkloadProof | undefined;
+  readonly #options: ClusterViewOptions;
 
-  /**
-   * `ownProof` returns the latest signed report (proof) of a local workload's resource use. The one in the
-   * node's published state can be older.
-   */
-  constructor(core: ClusterCore, ownProof: (id: string) => WorkloadProof | undefined) {
+  constructor(core: ClusterCore, options: ClusterViewOptions) {
     this.#core = core;
-    this.#ownProof = ownProof;
+    this.#options = options;
   }
 
   /**
@@ -54,9 +60,10 @@ export class ClusterView {
    */
   list(): NodesStateResponse {
     const byNode = new Map<string, WorkloadState[]>();
-    for (const { nodeId, nodeName, isLive, isSelf, workload, impairment } of this.#core.list()) {
+    for (const { nodeId, nodeName, isLive, isSelf, workload: published, impairment } of this.#core.list()) {
+      const workload = this.#options.labels.open(published);
       const workloads = byNode.get(nodeId) ?? [];
-      const proof = isSelf ? this.#ownProof(workload.id) : undefined;
+      const proof = isSelf ? this.#options.ownProof(workload.id) : undefined;
       const shown = proof === undefined ? workload : create(WorkloadStateSchema, { ...workload, proof });
       workloads.push(isLive ? { ...shown, ...impairment } : unreachable(workload, nodeName));
       byNode.set(nodeId, workloads);
@@ -119,8 +126,9 @@ export class ClusterView {
    * stalled, returns the workload with that status, and the node. Otherwise, returns undefined.
    */
   unreachable(idOrName: string): { workload: WorkloadState; node: Node } | undefined {
-    const { isLive, nodeId, nodeName, workload, impairment } = this.find(idOrName);
+    const { isLive, nodeId, nodeName, workload: published, impairment } = this.find(idOrName);
     if (isLive && impairment?.status !== "stalled") return undefined;
+    const workload = this.#options.labels.open(published);
     return {
       workload: isLive ? { ...workload, ...impairment } : unreachable(workload, nodeName),
       node: create(NodeSchema, { id: nodeId, name: nodeName }),

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ClusterView, findReplica, suggestedNames } from "./cluster_view.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { ClusterView, type ClusterViewOptions, findReplica, suggestedNames } from "./cluster_view.ts";
 import type { ListedInstance } from "./core/reads.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 
@@ -65,7 +66,8 @@ Deno.test("the name of an application goes before the beginning of another workl
     workload: workload("db0123456789", { sourceRequest: spawnRequest({ name: "shop" }) }),
   };
   const find = (text: string, found: object) =>
-    new ClusterView({ find: () => found, list: () => [other, own] } as never, () => undefined).find(text);
+    new ClusterView({ find: () => found, list: () => [other, own] } as never, fake<ClusterViewOptions>({}))
+      .find(text);
   const found = { kind: "found", id: other.workload.id, instances: [other] };
   assert.equal(find("db", found), own);
   assert.equal(find("db", { kind: "ambiguous", ids: [] }), own);

@@ -41,6 +41,7 @@ import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
 import { usualHopAddress } from "./routing/hop_port.ts";
 import type { RequestRecords } from "./request_records.ts";
+import { SealedLabels } from "./sealed_labels.ts";
 import { SerfMember } from "./serf_member.ts";
 import type { StoredRules } from "./routing/service_rules.ts";
 import { SharedEvents } from "./shared_events.ts";
@@ -96,6 +97,7 @@ export interface Cluster extends Feature {
   core: ClusterCore;
   driver: CoreDriver;
   view: ClusterView;
+  labels: SealedLabels;
   states: StateFetcher;
   routes: ClusterRoutes;
   events: ClusterEvents;
@@ -167,12 +169,14 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   afterLeave.defer(enrolled.listen(() => membership.membersChanged()));
   addClusterMetrics(registry, { membership, core, events });
   addSyncMetrics(registry, recordSync);
+  const labels = new SealedLabels({ keys: records.keys, core, log });
   const owned = stack.move();
   return {
     membership,
     core,
     driver,
-    view: new ClusterView(core, proofOf),
+    view: new ClusterView(core, { ownProof: proofOf, labels }),
+    labels,
     states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership, apps: options.apps }),
     events,

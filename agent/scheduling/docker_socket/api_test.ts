@@ -40,6 +40,7 @@ class Shop {
   changed = (_name: string) => {};
   readonly #containers = new Containers({
     core: { list: () => this.#instances(), availabilityOf: () => this.availability },
+    labels: { open: (state) => state },
     apps: fake<ContainersOptions["apps"]>({
       names: new Set(["shop"]),
       rollout: () => undefined,

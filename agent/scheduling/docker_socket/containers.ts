@@ -6,6 +6,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded, isRunning } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
+import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
 import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
 import { joinedService } from "../../spec/namespaces.ts";
@@ -61,6 +62,7 @@ export interface Container extends Description {
 
 export interface ContainersOptions {
   core: Pick<ClusterCore, "list" | "availabilityOf">;
+  labels: Pick<SealedLabels, "open">;
   apps: Pick<AppStore, "names" | "record" | "rollout" | "revision" | "desiredReleases" | "watch">;
   discovery: Pick<PrivateNetworks, "directory">;
 }
@@ -90,16 +92,15 @@ export class Containers {
 
   /** Returns all containers, with the addresses that a local workload in these networks can use. */
   list(client: { networks: readonly string[] }): Container[] {
-    const { core, apps, discovery: { directory } } = this.#options;
+    const { core, labels, apps, discovery: { directory } } = this.#options;
     const instances = core.list().filter(({ workload }) => workload.sourceRequest !== undefined);
     const byOwner = Map.groupBy(instances, ({ workload }) => ownerOf(workload));
     const replicas = [...apps.names].flatMap((name) => this.#replicas(name));
     const owners = new Set(replicas.map(({ owner }) => owner));
-    const standalone = instances.flatMap(({ workload }) =>
-      !workload.sourceRequest!.isListed || workload.sourceRequest!.replica || owners.has(ownerOf(workload))
-        ? []
-        : describeStandalone(workload)
-    );
+    const standalone = instances
+      .filter(({ workload }) => !workload.sourceRequest!.replica && !owners.has(ownerOf(workload)))
+      .map(({ workload }) => labels.open(workload))
+      .filter(({ sourceRequest }) => sourceRequest!.isListed).map(describeStandalone);
     const awaited = new Set(
       directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []),
     );

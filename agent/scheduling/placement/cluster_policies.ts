@@ -13,6 +13,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import {
   type Candidate,
   placedState,
@@ -146,6 +147,7 @@ function parse(request: VmSpawnRequest): PlacementRequest {
 
 export interface PolicyNodesOptions {
   core: { nodes(): NodeSummary[]; list(): ListedInstance[] };
+  labels: Pick<SealedLabels, "open">;
   /** Returns this node's properties, for the evaluation of placement policies. */
   selfCandidate(): Candidate;
   beacon: Pick<NodeBeacon, "measured">;
@@ -197,7 +199,8 @@ export class PolicyNodes {
     return candidates;
   }
 
-  #placedOf(workload: WorkloadState): PlacedWorkload {
+  #placedOf(published: WorkloadState): PlacedWorkload {
+    const workload = this.#options.labels.open(published);
     let placed = this.#placed.get(workload);
     if (placed === undefined) this.#placed.set(workload, placed = placedState(workload));
     return placed;

@@ -83,7 +83,10 @@ Deno.test("a request denied everywhere is rejected before asking any node", asyn
   const quota = { permissions: { quotas: [{ label: "team", max_workloads: 1 }] } };
   const policies = policiesOf(quota, crowded);
   const request = spawnRequest({ labels: { team: "a" } });
-  await assert.rejects(policies.judge(request, {}), { code: "denied", message: /team=a has 1 of 1/ });
+  await assert.rejects(policies.judge(request, {}), {
+    code: "denied",
+    message: /this value of "team" has 1 of 1/,
+  });
   assert.ok((await verdicts(policies, request, "w1")).of.every((each) => each && "score" in each));
 });
 
@@ -123,6 +126,7 @@ function instance(id: string, nodeId: string, init: Partial<ListedInstance> = {}
 function nodesOf(nodes: NodeSummary[], instances: ListedInstance[] = []) {
   return new PolicyNodes({
     core: { nodes: () => nodes, list: () => instances },
+    labels: { open: (state) => state },
     selfCandidate: () => candidate({ name: "self" }),
     beacon: { measured: ({ id }) => id === "a" ? { latencyMs: 7 } : {} },
   });

@@ -33,6 +33,7 @@ import { PendingMoves } from "./pending_moves.ts";
 import type { SiblingLimit } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
+import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import { FEATURE_LEVEL, TAG } from "../../cluster/state/core/tags.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
@@ -44,6 +45,7 @@ export interface LocalNodeOptions {
   config: { tags: Readonly<Record<string, string>> };
   core: Pick<ClusterCore, "isStopped" | "localChanged">;
   driver: Pick<CoreDriver, "input">;
+  labels: Pick<SealedLabels, "seal">;
   durable: Pick<DurableState, "isCordoned" | "cordon" | "uncordon">;
   events: Pick<ClusterEvents, "emit">;
   /** Returns the policy fields of this node's published state. */
@@ -406,8 +408,8 @@ export class LocalNode {
     }
   }
 
-  /** Republishes the workloads' states, because settings that affect their URLs have changed. */
-  urlsChanged(): void {
+  /** Republishes the workloads' states, because their URLs or the encryption of their labels have changed. */
+  republish(): void {
     this.#states = new WeakMap();
     this.changed();
   }
@@ -456,7 +458,8 @@ export class LocalNode {
       cached.isAdopted === isAdopted && cached.notice === notice && cached.state.mirrored === mirrored &&
       cached.state.pendingMove === pendingMove;
     if (isCurrent) return cached.state;
-    const state = workloadState(workload, this.#options.manager.url(workload), notice);
+    const plain = workloadState(workload, this.#options.manager.url(workload), notice);
+    const state = this.#options.labels.seal(plain, record.request);
     state.mirrored = mirrored;
     state.pendingMove = pendingMove;
     // If a standalone workload was converted to an application, publish it as a replica of that application.

@@ -103,7 +103,7 @@ export function openPlacement(options: PlacementOptions): Placement {
   const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
     options;
   const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, takeovers, log } = options;
-  const { membership, core, driver, view, states, events, recordSync } = options.cluster;
+  const { membership, core, driver, view, states, events, recordSync, labels } = options.cluster;
   const { gate, context: policyContext } = options.policies;
   const { nodeId } = identity;
   const { nodeName } = config;
@@ -116,6 +116,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     config: config.cluster,
     core,
     driver,
+    labels,
     durable,
     events,
     policyContext,
@@ -127,7 +128,8 @@ export function openPlacement(options: PlacementOptions): Placement {
     diskTags: options.diskTags,
     settingDigests: settings.ownDigests,
   });
-  settings.listen(() => local.urlsChanged());
+  settings.listen(() => local.republish());
+  labels.onChange = () => local.republish();
   const currentRequest: Placement["currentRequest"] = async (workload) => {
     const { request } = workload.record;
     if (request.replica && preferredHome(request)) await options.storeEdits(request.replica.application);
@@ -135,7 +137,7 @@ export function openPlacement(options: PlacementOptions): Placement {
   };
   const requests = new RequestFinder({ manager, view, network });
   const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });
-  const nodes = new PolicyNodes({ core, selfCandidate, beacon });
+  const nodes = new PolicyNodes({ core, labels, selfCandidate, beacon });
   const policies = new ClusterPolicies({ nodeId, nodeName, gate, nodes, requests, log });
   const baseUrl = () => settings.current.baseDomain;
   const uniqueness = new Uniqueness({ locks, core, view, states, schedules, apps, baseUrl });

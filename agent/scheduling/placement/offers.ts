@@ -65,7 +65,7 @@ export interface AskForOffers {
 
 /**
  * Asks members whether they can run a workload, with a Serf query that the upstream Go implementation
- * supports as well. If the request does not fit into a query, calls each Hypercore agent instead. Resolves
+ * supports as well. If the request has labels or does not fit into a query, calls each Hypercore agent instead. Resolves
  * once all members have responded, `onAnswer` has ended the wait, or `timeoutMs` has passed.
  */
 export async function askForOffers(
@@ -199,14 +199,20 @@ export function withoutSecrets(request: VmSpawnRequest): VmSpawnRequest {
 
 /**
  * Shortens a spawn request so that it fits into the gossip query that asks nodes whether they can run the
- * workload. `isCut` is true if an omitted field could change their answers.
+ * workload. Labels are never included, because they can contain secrets. `isCut` is true if an omitted field
+ * could change the answers.
  */
 function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut: boolean } {
-  const bare = create(VmSpawnRequestSchema, { ...withoutCommands(request), env: [], policyJson: "" });
+  const bare = create(VmSpawnRequestSchema, {
+    ...withoutCommands(request),
+    env: [],
+    labels: {},
+    policyJson: "",
+  });
   if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_CAPACITY_BYTES) {
-    return { question: bare, isCut: request.policyJson !== "" };
+    return { question: bare, isCut: request.policyJson !== "" || Object.keys(request.labels).length > 0 };
   }
-  return { question: create(VmSpawnRequestSchema, { ...bare, labels: {}, constraints: [] }), isCut: true };
+  return { question: create(VmSpawnRequestSchema, { ...bare, constraints: [] }), isCut: true };
 }
 
 function readAnswer(member: ClusterMember, payload: Uint8Array): OfferAnswer {

@@ -75,7 +75,7 @@ Deno.test("nodes with long names are asked for offers in queries that Serf accep
       return serf.query(name, { ...options, timeoutMs: 1 });
     },
   };
-  const request = spawnRequest({ labels: { team: "x".repeat(300) } });
+  const request = spawnRequest({ constraints: [`team=${"x".repeat(300)}`] });
   await askForOffers(membership, request, {
     members,
     timeoutMs: 1,
@@ -95,17 +95,19 @@ const secret = {
 
 Deno.test("rule 6a: offers are requested by one query without secrets", async () => {
   const members = [member("a"), member("full"), go];
-  const { queried, called, said } = await ask(spawnRequest({ ...secret, labels: { team: "a" } }), members);
+  const { queried, called, said } = await ask(spawnRequest(secret), members);
   assert.deepEqual(said, ["a offers", "full no memory is left", "go offers"]);
   assert.deepEqual([queried.length, called], [1, []]);
   const { env, args, labels, dryRun } = queried[0].request;
-  assert.deepEqual([env, args, labels, dryRun], [[], [], { team: "a" }, true]);
+  assert.deepEqual([env, args, labels, dryRun], [[], [], {}, true]);
   assert.deepEqual([queried[0].request.entrypoint, queried[0].request.health], [[], undefined]);
 });
 
-Deno.test("rule 9b: requests too long for a query are sent to Hypercore nodes by calls", async () => {
+Deno.test("rule 9b: long or labelled requests are sent to Hypercore nodes by calls", async () => {
   const labels = Object.fromEntries(Array.from({ length: 40 }, (_, i) => [`label-${i}`, "x".repeat(30)]));
-  for (const init of [{ policyJson: '{"name":"own","mode":"enforce"}' }, { labels }]) {
+  for (
+    const init of [{ policyJson: '{"name":"own","mode":"enforce"}' }, { labels }, { labels: { team: "a" } }]
+  ) {
     const { queried, called, said } = await ask(spawnRequest({ ...secret, ...init }), [
       member("a"),
       member("full"),

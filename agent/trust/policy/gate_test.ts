@@ -199,7 +199,7 @@ Deno.test("a node evaluates itself among all candidates", () => {
   });
   assert.match(
     refused(() => gate.admit(undefined, placement({ labels: { team: "a" } })), "denied"),
-    /team=a has 1 of 1 workloads/,
+    /this value of "team" has 1 of 1 workloads/,
   );
 });
 

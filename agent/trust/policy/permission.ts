@@ -234,7 +234,8 @@ function quotaFindings(
   );
   const check = (what: string, asked: number, used: number, most: number | undefined) => {
     if (most === undefined || used + asked <= most) return;
-    add(`${quota.label}=${shown(value)} has ${used} of ${most} ${what}, ${amount(asked)} more are requested`);
+    // The message omits the value, because it reaches events and findings, which the role `read` sees.
+    add(`this value of "${quota.label}" has ${used} of ${most} ${what}, ${amount(asked)} more are requested`);
   };
   check("workloads", 1, same.length, quota.maxWorkloads);
   const { cores, memoryMib } = demandOf(request);

@@ -240,7 +240,7 @@ Deno.test("a quota counts other workloads with the same label value", () => {
   const two = [of("a", "1"), of("a", "2"), of("b", "3")];
   assert.deepEqual(reasons(permissions, { labels: { team: "b" } }, two), []);
   assert.deepEqual(reasons(permissions, { labels: { team: "a" } }, two), [
-    "permissions.quotas[0]: team=a has 2 of 2 workloads, 1 more are requested",
+    'permissions.quotas[0]: this value of "team" has 2 of 2 workloads, 1 more are requested',
   ]);
   assert.deepEqual(reasons(permissions, { id: "2", labels: { team: "a" } }, two), []);
   assert.match(

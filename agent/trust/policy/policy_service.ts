@@ -8,7 +8,7 @@ import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { evaluate, type RankedNode } from "./evaluate.ts";
 import type { PolicyGate } from "./gate.ts";
 import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
-import { keyAboutOthers } from "./revealing_keys.ts";
+import { comparedLabel, keyAboutOthers } from "./revealing_keys.ts";
 import { networkTexts, ruleTexts } from "./rule_texts.ts";
 import type { PolicyStore } from "./store.ts";
 
@@ -55,12 +55,15 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
       if (request === undefined) {
         throw new RuntimeError("invalid", "Cannot explain: the message has no request");
       }
-      if (principalOf(context)?.role === "read") refuseProbing(request);
+      const isReader = principalOf(context)?.role === "read";
+      if (isReader) refuseProbing(request);
       const { own } = await gate.choose(request);
       if (alone && own === undefined) {
         throw new RuntimeError("invalid", "Cannot explain the request's own policy: it has none");
       }
-      return explanation((alone ? own : gate.effective(own)) ?? NO_POLICY, parse(request), candidates());
+      const policy = (alone ? own : gate.effective(own)) ?? NO_POLICY;
+      if (isReader) refuseGuess(policy, request);
+      return explanation(policy, parse(request), candidates());
     },
   };
 }
@@ -72,6 +75,16 @@ function refuseProbing({ policyJson }: VmSpawnRequest): void {
   throw new RuntimeError(
     "denied",
     `Cannot explain a policy with "${key}": it could reveal the labels of workloads; use a token with the role operate`,
+  );
+}
+
+/** Throws `denied` if the explanation would confirm a guess of a label's value. */
+function refuseGuess(policy: Policy, { labels }: VmSpawnRequest): void {
+  const name = comparedLabel(policy, labels);
+  if (name === undefined) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot explain a workload with the label "${name}": the policy would reveal whether other workloads have the same value; use a token with the role operate`,
   );
 }
 

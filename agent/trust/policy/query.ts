@@ -15,6 +15,7 @@ import type { NetworkRules } from "../../../runtime/network/rules.ts";
 import type { Evaluation } from "./evaluate.ts";
 import type { PlacementRequest, Violation } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
+import { comparedLabel } from "./revealing_keys.ts";
 import { networkTexts } from "./rule_texts.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 
@@ -67,6 +68,12 @@ export async function answerPolicyQuery(
     const { id, request } = await subjectOf(query, options);
     const placement = { ...options.parse(request), ...(id !== undefined && { id }) };
     const policy = await options.policyOf(request);
+    const guessed = id === undefined ? comparedLabel(policy, request.labels) : undefined;
+    if (guessed !== undefined) {
+      throw new Error(
+        `Cannot answer a policy query with the label "${guessed}": the policy would reveal whether other workloads have the same value; use "hypercore policy explain"`,
+      );
+    }
     return message(query, {
       node: options.node.name,
       node_id: options.node.id,

@@ -170,3 +170,15 @@ Deno.test("a query response is truncated to one packet", async () => {
   const failed = await ask(wordy, "x".repeat(5_000), { context });
   assert.ok(packMessage(failed).length <= MAX_ANSWER_BYTES);
 });
+
+Deno.test("a query cannot confirm a guess of a label's value through a quota", async () => {
+  const quota = parse({
+    name: "quota",
+    mode: "enforce",
+    permissions: { quotas: [{ label: "team", max_workloads: 1 }] },
+  });
+  const about = (labels: string) => ({ context: { image_ref: "web:1", labels } });
+  const { wrappedMessage } = await ask(quota, "PERMISSION", about("team=a"));
+  assert.match(anyUnpack(wrappedMessage!, ErrorResponseSchema)!.error, /with the label "team"/);
+  assert.equal((await findings(quota, "PERMISSION", about("tier=a"))).decision, "ADMIT");
+});

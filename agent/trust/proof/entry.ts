@@ -98,6 +98,12 @@ export function peekLine(line: string): ProofEntry | CheckpointEntry | undefined
   return "reason" in shape ? undefined : shape.fields as unknown as ProofEntry | CheckpointEntry;
 }
 
+/** Returns whether a line of a proof log has the values of labels, as the first line did until release 0.5.0. */
+export function hasLabelValues(line: string): boolean {
+  const entry = peekLine(line);
+  return entry !== undefined && "spec" in entry && Object.keys(entry.spec?.labels ?? {}).length > 0;
+}
+
 interface Shape {
   fields: Record<string, CanonicalValue>;
   parsed: { body: ProofBody } | { checkpoint: CheckpointBody };

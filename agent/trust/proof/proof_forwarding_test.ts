@@ -1,13 +1,25 @@
 import assert from "node:assert/strict";
-import type { DescService } from "@bufbuild/protobuf";
-import { type Client, createClient, createRouterTransport } from "@connectrpc/connect";
-import { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import { create, type DescService } from "@bufbuild/protobuf";
+import {
+  type Client,
+  createClient,
+  createContextValues,
+  createRouterTransport,
+  type HandlerContext,
+} from "@connectrpc/connect";
+import {
+  ExportProofRequestSchema,
+  ProofService,
+  ShowProofRequestSchema,
+} from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { type ApiClient, CLIENT, type Role } from "../../rpc/principal.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
-import { peekLine } from "./entry.ts";
+import { entryLine, peekLine, type ProofEntry } from "./entry.ts";
 import { exportText } from "./export.ts";
-import { clusterProofs, verdictMessage } from "./proof_service.ts";
+import { clusterProofs, type ClusterProofsOptions, verdictMessage } from "./proof_service.ts";
 import { testLog } from "./testing.ts";
 import type { AnnouncedProof } from "./verifier.ts";
 
@@ -116,4 +128,25 @@ Deno.test("a remote node's false verdict has no effect", async () => {
     assert.match(verdict.reason, reason);
     assert.deepEqual(observed, [result]);
   }
+});
+
+Deno.test("the role read gets no proof in which 0.5.0 has stored the values of labels", async () => {
+  const call = async (role: Role, labels: Record<string, string>) => {
+    const line = entryLine({ ...peekLine(lines[0]) as ProofEntry, spec: { labels } });
+    const file = new TextEncoder().encode(exportText({ claim: owner, workload, lines: [line] }));
+    const proofs = clusterProofs(
+      { show: () => ({ entries: [line] }), export: () => ({ file }), verify: () => ({}) },
+      fake<ClusterProofsOptions>({ view: { locate: (id: string) => ({ id }) } }),
+    );
+    const values = createContextValues().set(CLIENT, { principal: { role } } as ApiClient);
+    const context = { values } as HandlerContext;
+    const results = await Promise.allSettled([
+      proofs.show(create(ShowProofRequestSchema), context),
+      proofs.export(create(ExportProofRequestSchema), context),
+    ]);
+    return results.map((result) => result.status === "rejected" ? result.reason.code : "shown");
+  };
+  assert.deepEqual(await call("read", { dsn: "marker" }), ["denied", "denied"]);
+  assert.deepEqual(await call("read", {}), ["shown", "shown"]);
+  assert.deepEqual(await call("operate", { dsn: "marker" }), ["shown", "shown"]);
 });

@@ -7,9 +7,10 @@ import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import type { ClusterView, Location } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { ProofObservation, ProofRecorder } from "./recorder.ts";
-import { slotHolder } from "../../rpc/principal.ts";
+import { principalOf, slotHolder } from "../../rpc/principal.ts";
 import { parseIdOrName } from "../../spec/mod.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { hasLabelValues } from "./entry.ts";
 import { exportText, verifyExport } from "./export.ts";
 import type { AnnouncedProof, ProofVerdict } from "./verifier.ts";
 
@@ -141,17 +142,23 @@ export function clusterProofs(local: Proofs, options: ClusterProofsOptions): Pro
     }
   };
   return {
-    show(request, context) {
+    async show(request, context) {
       const { id, nodeId } = locate(request.id);
-      if (nodeId === undefined) return local.show({ ...request, id }, context);
-      return remote(nodeId).show({ id, count: request.count }, {
-        signal: context.signal,
-      });
+      const shown = nodeId === undefined
+        ? await local.show({ ...request, id }, context)
+        : await remote(nodeId).show({ id, count: request.count }, { signal: context.signal });
+      if (principalOf(context)?.role === "read") refuseLabelValues(id, shown.entries ?? []);
+      return shown;
     },
-    export(request, context) {
+    async export(request, context) {
       const { id, nodeId } = locate(request.id);
-      if (nodeId === undefined) return local.export({ ...request, id }, context);
-      return remote(nodeId).export({ id }, { signal: context.signal });
+      const exported = nodeId === undefined
+        ? await local.export({ ...request, id }, context)
+        : await remote(nodeId).export({ id }, { signal: context.signal });
+      if (principalOf(context)?.role === "read") {
+        refuseLabelValues(id, new TextDecoder().decode(exported.file).split("\n"));
+      }
+      return exported;
     },
     async verify(request, context) {
       const { id, nodeId } = locate(request.id);
@@ -170,4 +177,13 @@ export function clusterProofs(local: Proofs, options: ClusterProofsOptions): Pro
       return verdictMessage(verdict, { workloadId: id, nodeId, verifiedBy: options.nodeName });
     },
   };
+}
+
+/** Throws `denied` if proofs contain the values of labels. Without those values, the proofs would be invalid. */
+function refuseLabelValues(id: string, lines: readonly string[]): void {
+  if (!lines.some(hasLabelValues)) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot show the first proof of workload "${id}": an earlier release stored the values of labels in it; use a token with the role operate`,
+  );
 }

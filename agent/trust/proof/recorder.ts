@@ -422,15 +422,15 @@ export const MAX_LIST_LENGTH = 8_192;
 
 /**
  * Converts a spawn request to the form that is stored in proof logs. Possible secrets are omitted: only the
- * names of environment variables and the number of arguments are included. Omitted values are not hashed
- * either, because a short secret can be brute-forced from a hash.
+ * names of environment variables and labels, and the number of arguments, are included. Omitted values are not
+ * hashed either, because a short secret can be brute-forced from a hash.
  */
 export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
   return {
     args: spec.args.length,
     env_keys: whole(spec.env.map((entry) => entry.split("=", 1)[0]).sort()),
     image: spec.image,
-    labels: whole({ ...spec.labels }),
+    label_keys: whole(Object.keys(spec.labels).sort()),
     memory_bytes: spec.memoryBytes,
     milli_cpus: spec.milliCpus,
     name: spec.name ?? "",

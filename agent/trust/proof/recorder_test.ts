@@ -416,18 +416,18 @@ Deno.test("workloads that ended during a disconnect from the events are recorded
 const parse = (fields: Parameters<typeof request>[0]) =>
   specObject(parseSpawn(request(fields), { reservedPorts: new Set(), nodeName: "n1" }));
 
-Deno.test("the request in proofs omits arguments and values of the environment", () => {
+Deno.test("the request in proofs omits arguments, and values of variables and labels", () => {
   const spec = parse({
     env: ["B=secret", "A=hidden"],
     args: ["--password=secret"],
-    labels: { team: "x" },
+    labels: { team: "secret" },
     name: "web",
   });
   const text = canonicalJson(spec);
   assert(!/secret|hidden/.test(text));
-  assert.deepEqual([spec.env_keys, spec.ports, spec.args, spec.labels], [["A", "B"], ["8080:80"], 1, {
-    team: "x",
-  }]);
+  assert.deepEqual([spec.env_keys, spec.ports, spec.args, spec.label_keys], [["A", "B"], ["8080:80"], 1, [
+    "team",
+  ]]);
   assert.notEqual(
     hashOf(spec),
     hashOf(parse({ env: ["B=secret"], args: ["run"], labels: { team: "x" }, name: "web" })),

@@ -110,7 +110,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   await until("it serves", async () => (await agent.page(id)).startsWith("Hello"));
   assert.deepEqual(await reached(agent, id, [OPEN_PORT]), [OPEN_PORT]);
   const over = await agent.cli(["spawn", ...WEB, "--label", "team=a"]);
-  assert.match(over.err, /permissions\.quotas\[0\]: team=a has 1 of 1 workloads/);
+  assert.match(over.err, /permissions\.quotas\[0\]: this value of "team" has 1 of 1 workloads/);
   const [listed] = await agent.list();
   assert.deepEqual(listed.labels, { team: "a" });
 

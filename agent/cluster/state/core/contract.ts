@@ -135,6 +135,8 @@ export type ClusterEffect =
   | { kind: "compare-records"; nodeId: string; digest: bigint }
   /** Stores the tombstones on disk. */
   | { kind: "save-tombstones" }
+  /** Reports that a node has announced its feature level for the first time, or a different one. */
+  | { kind: "feature-level" }
   /** Applies changed routes to this node's proxy. */
   | { kind: "routes" }
   /** Updates this node's private networks after a change of the workloads in them. */

@@ -129,10 +129,12 @@ export const DELTA_REFILL_MS = 100;
 /** Maximum number of workloads in a node's state. A state with more is refused. */
 export const MAX_STATE_WORKLOADS = 4_096;
 /**
- * Maximum size of a workload in a node's published state, in bytes. If a workload is larger, its spawn
- * request is truncated.
+ * Maximum size of a workload in a node's published state, in bytes, without its encrypted labels. If a
+ * workload is larger, its spawn request is truncated.
  */
 export const MAX_WORKLOAD_BYTES = 4_096;
+/** Maximum size of a workload's encrypted labels in a published state, in bytes. The longest labels are omitted beyond it. */
+export const MAX_SEALED_LABELS_BYTES = 4_096;
 /**
  * Maximum length of a workload's status reason, and of the error message of its last backup, in characters.
  */
@@ -141,7 +143,8 @@ export const MAX_REASON_LENGTH = 512;
  * Maximum size of a node's state, in bytes: the maximum for its workloads, plus 1 MiB for everything else. A
  * larger state is rejected.
  */
-export const MAX_STATE_BYTES = MAX_STATE_WORKLOADS * MAX_WORKLOAD_BYTES + 1_048_576;
+export const MAX_STATE_BYTES = MAX_STATE_WORKLOADS * (MAX_WORKLOAD_BYTES + MAX_SEALED_LABELS_BYTES) +
+  1_048_576;
 /** Maximum number of nodes whose state is stored. The states of further nodes are ignored. */
 export const MAX_STATES = 16_384;
 /** Maximum number of entries in each table of interned (deduplicated) strings, lists and port maps. A full table is cleared. */

@@ -11,7 +11,13 @@ import {
   StateUpdateSchema,
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { StateSigner, StateVerifier } from "./contract.ts";
-import { MAX_SHARED, MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES } from "./limits.ts";
+import {
+  MAX_SHARED,
+  MAX_STATE_BYTES,
+  MAX_STATE_WORKLOADS,
+  MAX_STATED_TOMBSTONES,
+  MAX_STATES,
+} from "./limits.ts";
 import { OwnState } from "./broadcast/own_state.ts";
 import { Interner, type Outcome, StateTable } from "./state_table.ts";
 import { local, member, spawnRequest, workload } from "./testing.ts";
@@ -162,7 +168,7 @@ Deno.test("rule 8: states beyond the limits are rejected", () => {
   assert.match(reason(table.apply(many, "owner")), /workloads/);
   const large = wire(own.whole());
   large.state!.workloads = Array.from(
-    { length: 20 },
+    { length: Math.ceil(MAX_STATE_BYTES / (1 << 20)) },
     (_, i) => workload(`w${i}`, { reason: "x".repeat(1 << 20) }),
   );
   assert.match(reason(table.apply(large, "owner")), /bytes/);

@@ -67,7 +67,7 @@ export const TAG = {
 
 /**
  * Rises with each release that adds a feature that all members must support before it can be used. Level 1
- * added Docker's socket and network shares, and level 2 the spare copy of a mirrored volume.
+ * added Docker's socket and network shares, and level 2 the spare copy of a mirrored volume and sealed labels.
  */
 export const FEATURE_LEVEL = 2;
 

@@ -1,5 +1,6 @@
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "./cluster_core.ts";
+import type { NodeSummary } from "./reads.ts";
 import { TAG } from "./tags.ts";
 
 /** The feature level from which a node knows the spare copies of volumes. */
@@ -8,6 +9,8 @@ export const SPARE_LEVEL = 2;
 export const KEEPS_NAMED_VOLUMES_LEVEL = 2;
 /** The feature level from which a node keeps the URLs of bare ports private. */
 export const PRIVATE_URLS_LEVEL = 2;
+/** The feature level from which a node encrypts the labels in its state, and decrypts those of others. */
+export const SEALED_LABELS_LEVEL = 2;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {
@@ -15,18 +18,25 @@ export function featureLevelOf(tags: Readonly<Record<string, string>>): number {
 }
 
 /**
- * Throws `precondition` if a member runs release 0.4.0, which would ignore or reject `feature`. A member that
- * is down or whose agent is stopped counts with the release that it last announced. `action` and `feature`
+ * Returns the other members whose feature level is below `level`. A member that is down or whose agent is
+ * stopped counts with the release that it last announced.
+ */
+export function membersBelow(core: Pick<ClusterCore, "nodes" | "isMember">, level: number): NodeSummary[] {
+  return core.nodes().filter(({ id, isSelf, kind, life, header }) =>
+    !isSelf && kind === "hypercore" && (life !== "left" || core.isMember(id)) && header !== undefined &&
+    featureLevelOf(header.tags) < level
+  );
+}
+
+/**
+ * Throws `precondition` if a member runs release 0.4.0, which would ignore or reject `feature`. `action` and `feature`
  * are for the message, such as `deploy "shop"` and `"docker-socket"`.
  */
 export function requireUpgraded(
   core: Pick<ClusterCore, "nodes" | "isMember">,
   { action, feature }: { action: string; feature: string },
 ): void {
-  const outdated = core.nodes().filter(({ id, isSelf, kind, life, header }) =>
-    !isSelf && kind === "hypercore" && (life !== "left" || core.isMember(id)) && header !== undefined &&
-    featureLevelOf(header.tags) === 0
-  );
+  const outdated = membersBelow(core, 1);
   if (outdated.length === 0) return;
   throw new RuntimeError(
     "precondition",

@@ -32,6 +32,8 @@ import type { AppChangesOptions, Change, ChangeOptions, Next } from "./types.ts"
 import { activityOf, baseOf, type Current, currentOf, findService, servicesOf } from "./current.ts";
 import { ChangeApplier } from "./apply.ts";
 import { requireTranslatedRoutes } from "../translated_routes.ts";
+import { withDeployedLabelPlaces } from "./label_places.ts";
+import { membersBelow, SEALED_LABELS_LEVEL } from "../../../cluster/state/core/upgrades.ts";
 
 export interface DeployOptions
   extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
@@ -98,9 +100,16 @@ export class Deployer {
     }
     return await this.#applier.apply(name, { action, ...options, definesServices: true }, (current) => {
       const { merge } = application;
+      const declared = services.map((service) =>
+        withDeployedLabelPlaces(service, {
+          before: current && servicesOf(current).find(({ name }) => name === service.name),
+          isRecreated: recreated.includes(service.name),
+          areLabelsSealed: membersBelow(this.#options.core, SEALED_LABELS_LEVEL).length === 0,
+        })
+      );
       const selection = merge === undefined || options.takeOver !== undefined
-        ? replaced(services, { current, only })
-        : this.#merged(services, { ...application, current, only, merge, action });
+        ? replaced(declared, { current, only })
+        : this.#merged(declared, { ...application, current, only, merge, action });
       const { services: all, isChosen } = selection;
       if (current !== undefined && !options.mayLackLabels) {
         requireTranslatedRoutes(all, { before: servicesOf(current), action });

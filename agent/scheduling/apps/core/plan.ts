@@ -117,7 +117,7 @@ function settingsOf(service: Service): Record<string, string> {
     string,
     unknown
   >;
-  const { env = [], files = [], routing, ...fields } = template as Record<string, unknown> & {
+  const { env = [], files = [], routing, labels: _, ...fields } = template as Record<string, unknown> & {
     env?: string[];
     files?: { target: string }[];
   };
@@ -139,6 +139,9 @@ function settingsOf(service: Service): Record<string, string> {
     Object.assign(settings, { routes }, users !== "" && { passwords: users }, headers !== "" && { headers });
   }
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
+  for (const [name, value] of Object.entries(service.template!.labels)) {
+    settings[`label ${name}`] = `=${value}`;
+  }
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
   return settings;
 }
@@ -186,9 +189,10 @@ function textOf(value: unknown): string {
 function shown(field: string, text = ""): string {
   if (
     text === "" ||
-    !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$|headers$|private_labels$)/.test(
-      field,
-    )
+    !/^(env |label |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$|headers$|private_labels$)/
+      .test(
+        field,
+      )
   ) {
     return text.slice(0, MAX_TEXT);
   }

@@ -202,7 +202,7 @@ const NAMES: Readonly<Record<string, string>> = {
   image_digest: "image version",
   is_listed: "visible through Docker's socket",
   own_ports: "reserved ports",
-  private_labels: "encrypted labels",
+  private_labels: "labels for Docker's socket",
   publish: "published ports",
 };
 /** Matches an image digest, and captures its first 12 digits, the short form that Docker shows. */

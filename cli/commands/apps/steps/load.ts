@@ -19,6 +19,7 @@ import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
 import { dropUnsupportedFields, knownDirectories, readSettled } from "../mounts/known_directories.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
+import { keepLabelsPrivate } from "../plan/private_labels.ts";
 import { checkTranslatedRoutes } from "../plan/translated_routes.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
 import { projectForUp } from "../project/up_flags.ts";
@@ -76,6 +77,7 @@ export async function deploymentOf(
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
   await checkTranslatedRoutes(command);
+  await keepLabelsPrivate(project, command);
   dropUnsupportedFields(project, known);
   const kind = chooseKind(command);
   project.application.wantsCopies = kind.options.inPlace === false;

@@ -25,8 +25,8 @@ export interface PublishedWorkload {
 /**
  * Returns the published form of a workload's state, with at most {@linkcode MAX_WORKLOAD_BYTES}. Omits the fields that are needed
  * only to start the workload: entrypoint, arguments, values of environment variables, health check command, policy, seccomp
- * profile and routes. `requestIsCut` marks an incomplete request. Labels are included if they fit, because placement policies use them to
- * count workloads.
+ * profile and routes. `requestIsCut` marks an incomplete request. Sealed labels have a limit of their own. Other
+ * labels are included if they fit, because placement policies use them to count workloads.
  */
 export function publishedWorkload(given: WorkloadState): PublishedWorkload {
   const source = given.sourceRequest;
@@ -42,7 +42,8 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     requestIsCut: given.requestIsCut || hasSecrets(source),
   });
   const published = { state, ...workloadDigest(state) };
-  if (published.bytes <= MAX_WORKLOAD_BYTES || source === undefined) return published;
+  const maxBytes = MAX_WORKLOAD_BYTES + given.sealedLabels.length;
+  if (published.bytes <= maxBytes || source === undefined) return published;
   const { labels, isListed } = source;
   const short = create(VmSpawnRequestSchema, essentials(source));
   const cut = { ...state, proof: undefined, requestIsCut: true };
@@ -51,7 +52,7 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     sourceRequest: create(VmSpawnRequestSchema, { ...short, labels, isListed }),
   });
   const marked = { state: labelled, ...workloadDigest(labelled) };
-  if (marked.bytes <= MAX_WORKLOAD_BYTES) return marked;
+  if (marked.bytes <= maxBytes) return marked;
   const bare = create(WorkloadStateSchema, { ...cut, sourceRequest: short });
   return { state: bare, ...workloadDigest(bare) };
 }

@@ -24,6 +24,7 @@ import {
 import type { Channel } from "../liveness/failure_detector.ts";
 import { rankOf } from "../rank.ts";
 import { isOlder, type NodeView, type Outcome, versionOf, type Via } from "../state_table.ts";
+import { TAG } from "../tags.ts";
 
 /** Minimum interval between event messages about rejected states of the same node, in milliseconds. */
 const NOTE_MS = 60_000;
@@ -299,6 +300,12 @@ export class StateTracker {
         this.#context.copied(view!, outcome.ids, before === undefined);
         if (before !== undefined && rankOf(before.header) !== rankOf(view!.state!.header)) {
           this.#context.touch(view!);
+        }
+        if (
+          before === undefined ||
+          before.header.tags[TAG.featureLevel] !== view!.state!.header.tags[TAG.featureLevel]
+        ) {
+          this.#context.emit({ kind: "feature-level" });
         }
         if (before !== undefined && before.header.cordoned !== view!.state!.header.cordoned) {
           this.#context.note(nodeId, cordonNote(view!.member.name, !before.header.cordoned));
