@@ -66,7 +66,7 @@ export function idleCapabilities(request: VmSpawnRequest): string[] {
 
 /**
  * Returns whether only administrators may start, change or enter a workload. That applies to host privileges,
- * and to Docker's socket, which shows the logs and the secret labels of all applications.
+ * and to Docker's socket, which shows the logs and the labels of all applications.
  */
 export function needsAdmin(request: VmSpawnRequest): boolean {
   return hostPrivileges(request).length > 0 || clusterGrants(request).includes(DOCKER_SOCKET);
