@@ -12,7 +12,9 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
+import { ManagedDirectoryStore } from "../../runtime/managed_directories/store.ts";
 import { blockManagedDirectories } from "../../runtime/managed_directories/transitions.ts";
+import { formerCtimesOf } from "../../runtime/managed_directories/write_block.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
@@ -297,7 +299,10 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     locks,
     backups,
     coveredFolders: () => apps.coveredFolders(),
-    sources: new NodeSources({ dataDir: config.dataDir }),
+    sources: new NodeSources({
+      dataDir: config.dataDir,
+      formerCtimesOf: (directory) => formerCtimesOf(directory, new ManagedDirectoryStore(config.dataDir)),
+    }),
   }));
   // Republish this node's state when a volume's replicated state changes, because each workload's published
   // state says whether its volumes were restored from a backup.

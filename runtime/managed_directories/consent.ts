@@ -68,7 +68,7 @@ export class ManagedDirectoryConsent {
         throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
       if (known?.isTaken) continue;
-      this.#removeWriteBlock(known);
+      await this.#removeWriteBlock(known);
       const oldDirectory = {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
@@ -93,11 +93,11 @@ export class ManagedDirectoryConsent {
     using _lock = await this.store.lock(id);
     const managed = await this.#recover(id);
     if (managed?.isTaken) return;
-    this.#removeWriteBlock(managed);
+    await this.#removeWriteBlock(managed);
     await this.store.remove(id);
   }
 
-  #removeWriteBlock(managed: ManagedDirectory | undefined): void {
-    if (managed !== undefined) new WriteBlocks(new ManagedMounts(this.store.dataDir)).remove(managed);
+  async #removeWriteBlock(managed: ManagedDirectory | undefined): Promise<void> {
+    if (managed !== undefined) await new WriteBlocks(new ManagedMounts(this.store.dataDir)).remove(managed);
   }
 }

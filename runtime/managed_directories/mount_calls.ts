@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
@@ -13,6 +14,8 @@ const [ATIME_MODE, NOATIME_NODIRATIME] = [0x70n, 0x90n];
 const PROPAGATIONS = { unbindable: 1n << 17n, private: 1n << 18n, shared: 1n << 20n };
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_IMMUTABLE_FL] = [0x8008_6601n, 0x4008_6602n, 0x10];
 const ENOSPC = 28;
+/** Sizes of the header of a `struct file_handle`, and of the longest handle, in bytes. */
+const [HANDLE_HEADER_BYTES, MAX_HANDLE_BYTES] = [8, 128];
 const NONE = new Uint8Array(1);
 
 /** A directory entry, identified by its opened parent directory and its name. */
@@ -105,6 +108,27 @@ export class ManagedMountCalls {
     return libc.ioctl(opened.fd, FS_IOC_GETFLAGS, flags) >= 0 && (flags[0] & FS_IMMUTABLE_FL) !== 0;
   }
 
+  /** Returns a name for a directory that outlasts renames and reboots, if its file system has one. */
+  handleOf({ fd }: ForeignFile): string | undefined {
+    const handle = Buffer.alloc(HANDLE_HEADER_BYTES + MAX_HANDLE_BYTES);
+    handle.writeUInt32LE(MAX_HANDLE_BYTES);
+    if (libc.name_to_handle_at(fd, NONE, handle, new Int32Array(1), Number(AT_EMPTY_PATH)) < 0) return;
+    return handle.toString("hex", 0, HANDLE_HEADER_BYTES + handle.readUInt32LE());
+  }
+
+  /** Returns the current path for a result of {@linkcode handleOf}, if it is on the file system of `near`. */
+  pathOfHandle(handle: string, { near }: { near: string }): string | undefined {
+    using mount = this.#openDirectory({ path: near });
+    const fd = libc.open_by_handle_at(
+      mount.fd,
+      Buffer.from(handle, "hex"),
+      constants.O_DIRECTORY | O_CLOEXEC,
+    );
+    if (fd < 0) return;
+    using opened = this.#own("open a handle", fd);
+    return Deno.readLinkSync(`/proc/self/fd/${opened.fd}`);
+  }
+
   /** Opens a directory entry. If the entry is missing, creates it as a directory that only root can enter. */
   openOrCreate({ parent, name }: Entry): ForeignFile {
     this.#check(`create "${name}"`, libc.mkdirat(parent.fd, cString(name), 0o700), EEXIST);
@@ -125,7 +149,7 @@ export class ManagedMountCalls {
     this.#check(`remove "${name}"`, libc.unlinkat(parent.fd, cString(name), AT_REMOVEDIR));
   }
 
-  #openDirectory({ path }: ForeignFile): { fd: number } & Disposable {
+  #openDirectory({ path }: { path: string }): { fd: number } & Disposable {
     return this.#own("open a directory", libc.open(cString(path), constants.O_DIRECTORY | O_CLOEXEC));
   }
 

@@ -13,7 +13,9 @@ import { exists, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts
 import { mountsAt, readMountTable } from "../volumes/mount_table.ts";
 import { isNameWithTime, isWithin, OLD_DIRECTORIES } from "../volumes/names.ts";
 import type { ManagedDirectoryStore } from "./store.ts";
+import { ManagedMounts } from "./mod.ts";
 import { programsIn } from "./programs.ts";
+import { WriteBlocks } from "./write_block.ts";
 
 /**
  * Returns an application's old directories on this machine, which are the directories that its managed
@@ -43,7 +45,7 @@ export async function findOldDirectories(
  * Deletes an old directory that {@linkcode findOldDirectories} has returned. Throws `precondition` if it is
  * in use, or contains a mount.
  */
-export async function deleteOldDirectory(path: string): Promise<void> {
+export async function deleteOldDirectory(path: string, { dataDir }: { dataDir: string }): Promise<void> {
   const refuse = (reason: string) => new RuntimeError("precondition", `Cannot delete "${path}": ${reason}`);
   const wrapper = dirname(path);
   if (basename(dirname(wrapper)) !== OLD_DIRECTORIES) throw refuse("it is not an old directory");
@@ -51,6 +53,11 @@ export async function deleteOldDirectory(path: string): Promise<void> {
   if (inner !== undefined) throw refuse(`a file system is mounted at ${inner.path}; unmount it`);
   const programs = await programsIn(wrapper);
   if (programs.length > 0) throw refuse(`it is in use by ${programs.join(", ")}; stop that first`);
+  const mounts = new ManagedMounts(dataDir);
+  for (const managed of (await mounts.store.list()).filter(({ original }) => original === path)) {
+    using _lock = await mounts.store.lock(managed.id);
+    await new WriteBlocks(mounts).remove(managed);
+  }
   using oldDirectories = openWithoutLinks(dirname(wrapper));
   await removeAll(`${oldDirectories.path}/${basename(wrapper)}`);
   await syncDirectory(oldDirectories.path);

@@ -15,6 +15,7 @@ import { ManagedMounts } from "./mod.ts";
 import type { Entry } from "./mount_calls.ts";
 import { locationOf, type ManagedDirectory, type ManagedDirectoryStore, type VolumeAtPath } from "./store.ts";
 import { ManagedDirectoryTransitions } from "./transitions.ts";
+import { WriteBlocks } from "./write_block.ts";
 
 /**
  * Name of the subdirectory that receives the files when a volume is copied to a host path. It is inside a
@@ -238,6 +239,7 @@ export class PlainCopy implements Disposable {
       using _lock = await this.#store.lock(managed.id);
       this.#fixed = this.#held.use(mounts.openBelow(managed));
       mounts.thaw(managed, this.#fixed);
+      await new WriteBlocks(mounts).liftBelow(managed, this.#fixed);
     } else if (managed === undefined && outer.path === path) {
       this.#fixed = this.#held.use(parent.openOrCreate(name));
     }

@@ -1,25 +1,28 @@
 /** Finds the programs on the host that still use a directory after it was renamed or unmounted. */
 
+import { Buffer } from "node:buffer";
+import { constants } from "node:fs";
 import { readdir } from "node:fs/promises";
+import { posix } from "node:path";
+import { cString, libc } from "../deno/c_library.ts";
 import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { eachRecord, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { whileProgressing } from "../lib/progress.ts";
-import { isHidden, parseMountTable } from "../volumes/mount_table.ts";
+import { type HostMount, isHidden, mountsAt, parseMountTable } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
 import { liveMountsIn } from "./layers.ts";
 
 /**
  * Shell script that prints a link in /proc, a space, and the link's target, for each process's working
- * directory. With an argument, it also lists each file that is open for writing, which is recognized by a
- * writable link. The listing stops as soon as one `find` is killed.
+ * directory and each open file whose link has the permissions $1. The link of a working directory has all, and
+ * that of a file which is open for writing is writable. The listing stops as soon as one `find` is killed.
  */
-const LIST_HANDLES = /* sh */ String.raw`{
-  printf '%s\n' /proc/[0-9]*/cwd
-  [ $# = 0 ] || printf '%s\n' /proc/[0-9]*/fd
-} | xargs sh -c '
-  exec find "$@" -maxdepth 1 -perm -u+w -lname "/*" ! -lname /dev/null -printf "%p %l\0"' sh 2>/dev/null`;
+const LIST_HANDLES = /* sh */ String.raw`printf '%s\n' /proc/[0-9]*/cwd /proc/[0-9]*/fd | xargs sh -c '
+  exec find "$@" -maxdepth 1 -perm "$0" -lname "/*" ! -lname /dev/null -printf "%p %l\0"' "$1" 2>/dev/null`;
+/** Arguments of statx(2). With AT_STATX_DONT_SYNC, it does not wait for a server that may be gone. */
+const [AT_FDCWD, AT_STATX_DONT_SYNC, STATX_TYPE_AND_INODE] = [-100, 0x4000, 0x101];
 /** Exit code of xargs if `find` has reported an error, as it does for each process that exits meanwhile. */
 const SOME_FAILED = 123;
 /** Time without a new entry after which the listing of open files fails, in milliseconds. */
@@ -27,7 +30,7 @@ const LIST_IDLE_MS = 60_000;
 /** How long to wait for programs on the host to close their files, and how often to check. */
 export const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
 
-/** A working directory of a process, or a file that the process has open for writing. */
+/** A working directory of a process, or a file that the process has open. */
 interface Handle {
   pid: string;
   /** Path of the link in /proc that refers to the directory or file. `target` is the link's target. */
@@ -53,22 +56,48 @@ export async function programsIn(
     const { pid, target, isFile } = handle;
     const isUse = isFile || (!isWriting && !target.endsWith(" (deleted)"));
     if (isUse && isWithin(target, directory) && (!isOnHost || await isOfHost(handle))) pids.add(pid);
-  }, { withFiles: true });
+  });
   return await describe(pids);
 }
 
 /**
- * Returns the working directories of all processes that are inside a directory, as relative paths. Includes
- * processes that entered through a mount of the managed directory that has since been lazily unmounted.
+ * Returns the inode numbers of the directories through which programs may reach the files of `tree` without
+ * its path: working directories, open directories, and the roots of writable mounts. The result also has
+ * directories elsewhere on the same file system.
  */
-export async function enteredDirectories(directory: ForeignFile): Promise<string[]> {
-  const root = await Deno.readLink(directory.path);
-  const paths: string[] = [];
-  await visitHandles(async ({ link, target }) => {
-    const inner = isWithin(target, root) ? target.slice(root.length) : target;
-    if (await isDetachedIn({ link, target: inner }, directory)) paths.push(inner.slice(1) || ".");
-  }, { withFiles: false });
-  return paths;
+export async function heldDirectories(tree: ForeignFile): Promise<Set<bigint>> {
+  const { device } = identify(tree.path)!;
+  const mounts = await otherMountsOf(tree);
+  const inodes = new Set(mounts.filter(({ isDirectory }) => isDirectory).map(({ inode }) => inode));
+  await visitHandles(({ pid, link, isFile }) => {
+    const found = isFile && pid === String(Deno.pid) ? undefined : identify(link);
+    if (found?.isDirectory && found.device === device) inodes.add(found.inode);
+  }, { withReaders: true });
+  return inodes;
+}
+
+/**
+ * Returns the writable mounts, in any mount namespace, that show `tree` or a part of it at another path. Each
+ * has one `program` that sees it, as `NAME (pid N)`.
+ */
+export async function otherMountsOf(tree: ForeignFile): Promise<(Identity & { program: string })[]> {
+  const path = await Deno.readLink(tree.path);
+  const [outer] = mountsAt(path);
+  const root = posix.join(outer.root, posix.relative(outer.path, path));
+  const found = [];
+  for await (const { pid, table } of mountNamespaces()) {
+    for (const mount of table) {
+      if (mount.device !== outer.device || mount.options[0] !== "rw" || !isWithin(mount.root, root)) continue;
+      if (outer.path === path && mount.path === path) continue; // The disk's own mount, or a copy of that.
+      try {
+        using shown = tree.open(posix.relative(root, mount.root) || ".");
+        found.push({ ...identify(shown.path)!, program: (await describe(new Set([pid])))[0] });
+      } catch (error) {
+        if (!(error instanceof PathError)) throw error; // Ignore the mount of a deleted file.
+      }
+    }
+  }
+  return found;
 }
 
 /**
@@ -84,13 +113,8 @@ export async function remainingWriters(
   files: ForeignFile | undefined,
 ): Promise<string[]> {
   const own = await namespaceOf("self");
-  const seen = new Set([own]);
   const pids = new Set<string>();
-  for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
-    const namespace = await namespaceOf(pid);
-    if (seen.has(namespace)) continue;
-    seen.add(namespace);
-    const table = parseMountTable(await readOf(pid, "mountinfo"));
+  for await (const { pid, table } of mountNamespaces({ except: [own] })) {
     const managedDirectories = liveMountsIn(table, managedDirectoryId).filter((live) =>
       !isHidden(live, table)
     );
@@ -100,18 +124,45 @@ export async function remainingWriters(
   await visitHandles(async (handle) => {
     if (pids.has(handle.pid) || !await isDetachedIn(handle, files)) return;
     if (handle.isFile || await namespaceOf(handle.pid) !== own) pids.add(handle.pid);
-  }, { withFiles: true });
+  });
   return await describe(pids);
 }
 
+/** Yields the mounts of each mount namespace, with one of its processes. */
+async function* mountNamespaces(
+  { except = [] }: { except?: readonly string[] } = {},
+): AsyncGenerator<{ pid: string; table: HostMount[] }> {
+  const seen = new Set(except);
+  for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
+    const namespace = await namespaceOf(pid);
+    if (seen.has(namespace)) continue;
+    seen.add(namespace);
+    yield { pid, table: parseMountTable(await readOf(pid, "mountinfo")) };
+  }
+}
+
+interface Identity {
+  device: bigint;
+  inode: bigint;
+  isDirectory: boolean;
+}
+
+/** Identifies the file that a link in /proc refers to. Returns undefined if the file was closed meanwhile. */
+function identify(link: string): Identity | undefined {
+  const status = Buffer.alloc(256); // a `struct statx`
+  if (libc.statx(AT_FDCWD, cString(link), AT_STATX_DONT_SYNC, STATX_TYPE_AND_INODE, status) < 0) return;
+  const isDirectory = (status.readUInt16LE(28) & constants.S_IFMT) === constants.S_IFDIR;
+  return { device: status.readBigUInt64LE(136), inode: status.readBigUInt64LE(32), isDirectory };
+}
+
 /**
- * Calls `visit` for each working directory on the machine, and with `withFiles` for each file that is open
- * for writing. The list is streamed, because any container can make it very long. Throws if the list is
- * incomplete.
+ * Calls `visit` for each working directory on the machine, and for each file that is open for writing, or with
+ * `withReaders` open at all. The list is streamed, because any container can make it very long. Throws if the
+ * list is incomplete.
  */
 async function visitHandles(
   visit: (handle: Handle) => void | Promise<void>,
-  { withFiles }: { withFiles: boolean },
+  { withReaders = false } = {},
 ): Promise<void> {
   let count = 0;
   const onStdout = eachRecord("\0", (record) => {
@@ -119,7 +170,7 @@ async function visitHandles(
     const [, link, pid, target] = /^(\/proc\/(\d+)\/\S+) (.*)$/s.exec(record)!;
     return visit({ pid, link, target, isFile: !link.endsWith("/cwd") });
   });
-  const args = ["-c", LIST_HANDLES, "sh", ...withFiles ? ["files"] : []];
+  const args = ["-c", LIST_HANDLES, "sh", withReaders ? "-0" : "-u+w"];
   const { code } = await whileProgressing(
     (signal) => runCommand({ program: "sh", args, onStdout, timeoutMs: Infinity, signal }),
     { counter: () => Promise.resolve(count), idleMs: LIST_IDLE_MS },

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { openWithoutLinks } from "../files/foreign_trees.ts";
 import { MAX_COMMAND_OUTPUT_BYTES } from "../lib/command.ts";
-import { enteredDirectories, programsIn } from "./programs.ts";
+import { heldDirectories, programsIn } from "./programs.ts";
 import { OpenShell } from "./testing.ts";
 
 Deno.test("the open files of another program hide no shell and no writer", async () => {
@@ -18,6 +18,6 @@ Deno.test("the open files of another program hide no shell and no writer", async
   const shell = stack.use(new OpenShell());
   const pid = await shell.run(`cd ${dir}/project/data; exec 7>marker; echo $$`);
   using project = openWithoutLinks(`${dir}/project`);
-  assert.deepEqual(await enteredDirectories(project), ["data"]);
+  assert((await heldDirectories(project)).has(BigInt(Deno.statSync(`${dir}/project/data`).ino!)));
   assert.match((await programsIn(`${dir}/project`, { isWriting: true })).join(), new RegExp(`pid ${pid}\\)`));
 });

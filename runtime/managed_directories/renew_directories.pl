@@ -1,46 +1,42 @@
-# Usage: TREE RSYNC-OPTION…, with NUL-terminated paths of directories on standard input, deepest first.
-# Replaces each directory with a new one that has the same entries. A process that still has the old
+# Usage: TREE RSYNC-OPTION…, with inode numbers of directories on standard input, one per line. Prints how many
+# directories of TREE have such a number, or are above one that has.
+# Replaces each of them with a new one that has the same entries. A process that still has the old
 # directory open can then neither read nor write the files. The entries are moved to TREE.new, and the link
 # TREE.old points to the directory that they came from. After a failure, or in the next run after a crash,
 # they are moved back.
-use strict;
-
 my ($tree, @options) = @ARGV;
 my ($new, $link) = ("$tree.new", "$tree.old");
 
-# Sets or clears a directory's immutable attribute. Returns whether that has changed anything.
-sub set_immutable {
-  my ($path, $is_wanted) = @_;
-  my ($get_flags, $set_flags, $immutable) = (0x80086601, 0x40086602, 0x10);
-  my $flags = pack "Q", 0;
-  open(my $directory, "<", "$path/.") or return 0;
-  ioctl($directory, $get_flags, $flags) or return 0;
-  my $old = unpack "L", $flags;
-  my $changed = $is_wanted ? $old | $immutable : $old & ~$immutable;
-  return $changed != $old && ioctl($directory, $set_flags, pack "LL", $changed, 0);
+# Renames a file that may be immutable.
+sub move {
+  my ($from, $to) = @_;
+  return if rename($from, $to);
+  my $was_immutable = set_immutable($from, 0);
+  my $error = rename($from, $to) ? "" : "$from: $!\n";
+  set_immutable($error ? $from : $to, 1) if $was_immutable;
+  die $error if $error;
 }
 
 sub move_entries {
   my ($from, $to) = @_;
-  opendir(my $entries, $from) or die "$from: $!\n";
-  for my $name (grep { !/^\.\.?\z/ } readdir $entries) {
+  for my $name (entries_of($from)) {
     lstat "$to/$name" and die "$to/$name: it was created anew\n";
-    next if rename("$from/$name", "$to/$name");
-    # A directory may still be immutable for a shell that has left it.
-    set_immutable("$from/$name", 0);
-    rename("$from/$name", "$to/$name") or die "$from/$name: $!\n";
+    move("$from/$name", "$to/$name");
   }
 }
 
 sub move_back {
   if (-d $new) {
-    move_entries($new, readlink $link);
+    my $path = readlink $link;
+    my $was_immutable = set_immutable($path, 0);
+    move_entries($new, $path);
+    set_immutable($path, 1) if $was_immutable;
     rmdir $new or die "$new: $!\n";
   }
   unlink $link;
 }
 
-# A write block has made some directories immutable. Programs in them could create files while they are not,
+# A write block makes directories immutable. Programs in them could create files while they are not,
 # so everything slow happens before or after that.
 sub renew {
   my ($path, $times) = @_;
@@ -58,14 +54,25 @@ sub renew {
   set_immutable($parent, 1) if $was_parent_immutable;
   move_back();
   utime(@$times, $path);
-  return if $is_done;
   set_immutable($path, 1) if $was_immutable;
-  die $error;
+  die $error unless $is_done;
 }
 
 move_back();
-$/ = "\0";
-chomp(my @paths = <STDIN>);
+my %held = map { chomp; $_ => 1 } <STDIN>;
+my $device = (lstat $tree)[0];
+my %chosen;
+%held and walk($tree, sub {
+  my ($path) = @_;
+  my ($its_device, $inode) = lstat $path;
+  -d _ or return 0;
+  if ($held{$inode} && $its_device == $device) {
+    for (; length $path >= length $tree; $path =~ s{/[^/]*\z}{}) { $chosen{$path} = 1 }
+  }
+  return 1;
+});
+my @paths = sort { length $b <=> length $a } keys %chosen;
+print scalar @paths;
 my %times = map { $_ => [(lstat)[8, 9]] } @paths;
 my $errors = "";
 for my $path (@paths) {

@@ -5,41 +5,50 @@
  */
 
 import { basename, dirname, join } from "node:path";
+import { text } from "node:stream/consumers";
 import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
 import { openedPath } from "../volumes/sandbox.ts";
-import { enteredDirectories } from "./programs.ts";
+import { heldDirectories } from "./programs.ts";
 import script from "./renew_directories.pl" with { type: "text" };
+import treeCalls from "./tree_calls.pl" with { type: "text" };
+
+/** Maximum number of searches for programs, which may enter other directories during an eviction. */
+const MAX_ROUNDS = 5;
 
 /**
- * Cuts off programs, such as shells, whose working directory is inside `tree`. Replaces each such directory
- * and its ancestors with new directories, and moves the files there, which changes their ctime. Only root may
- * have write access to the parent of `tree`. Throws if a directory cannot be replaced.
+ * Cuts off the programs that work in a directory of `tree`, have one open, or have one mounted. Replaces each
+ * such directory and its ancestors with new directories, and moves the files there, which changes their ctime.
+ * Only root may have write access to the parent of `tree`. Throws if a directory cannot be replaced.
  */
 export async function evictShells(tree: string): Promise<void> {
-  using files = openWithoutLinks(tree);
-  const paths = new Set(await enteredDirectories(files));
-  for (const path of paths) paths.add(dirname(path));
-  await renew(tree, [...paths]);
+  for (let round = 0; round < MAX_ROUNDS; round++) {
+    using files = openWithoutLinks(tree);
+    if (await renew(tree, [...await heldDirectories(files)]) === 0) return;
+  }
+  throw new RuntimeError("unavailable", `Cannot cut programs off from "${tree}": they keep entering it`);
 }
 
 /** Moves files back into the directory `tree` if {@linkcode evictShells} crashed while it was moving them. */
-export function repairTree(tree: string): Promise<void> {
-  return renew(tree, []);
+export async function repairTree(tree: string): Promise<void> {
+  await renew(tree, []);
 }
 
-async function renew(tree: string, paths: readonly string[]): Promise<void> {
+/** Replaces the directories of `tree` that have these inode numbers, and their ancestors. Returns how many. */
+async function renew(tree: string, inodes: readonly bigint[]): Promise<number> {
   using opened = openWithoutLinks(dirname(tree));
-  if (paths.length === 0 && await opened.stat(`${basename(tree)}.old`) === undefined) return;
+  if (inodes.length === 0 && await opened.stat(`${basename(tree)}.old`) === undefined) return 0;
   const inside = join(openedPath(opened), basename(tree));
-  const list = paths.map((path) => `${join(inside, path)}\0`).sort((a, b) => b.length - a.length);
   const { signal } = new AbortController();
-  await using helper = new FileHelper("perl", ["-e", script, inside, ...EXACT_COPY], {
+  await using helper = new FileHelper("perl", ["-e", treeCalls + script, inside, ...EXACT_COPY], {
     opened,
     changesImmutable: true,
     signal,
   });
-  await helper.feed(new Blob(list).stream());
+  await helper.feed(new Blob(inodes.map((inode) => `${inode}\n`)).stream());
+  const count = Number(await text(helper.output));
   await helper.end();
+  return count;
 }

@@ -69,16 +69,23 @@ export interface ManagedDirectory extends VolumeAtPath {
   movedTo?: string;
   /**
    * Set while the directory that the managed directory replaces may have a write block, or shells inside that
-   * must be cut off. `immutable` has the relative paths of the directories that the block has made immutable.
+   * must be cut off.
    */
-  writeBlock?: { immutable: string[] };
-  /**
-   * Examples of paths that changed in the replaced directory after it was copied into the volume. Only
-   * conversions by releases up to 0.5.0, which did not block writes, have any.
-   */
+  writeBlock?: { frozen?: FrozenDirectory };
+  /** Examples of paths that changed in the replaced directory after it was copied into the volume. */
   lateChanges?: string[];
   /** Number of files and directories with such changes. Release 0.4.0 did not count them. */
   lateEdits?: { files: number; directories: number };
+}
+
+/** What is needed to find a frozen directory again, and to thaw it; see `frozen_tree.ts`. */
+export interface FrozenDirectory {
+  device: number;
+  inode: number;
+  /** The result of name_to_handle_at(2) in hexadecimal, if the file system supports that call. */
+  handle?: string;
+  /** The paths that the owner had made immutable. */
+  kept: string[];
 }
 
 /**
@@ -124,12 +131,18 @@ export class ManagedDirectoryStore {
   async remove(id: string): Promise<void> {
     await removeAll(`${this.#dir}/${id}.json`);
     await removeAll(this.editList(id));
+    await removeAll(this.listing(id));
     await syncDirectory(this.#dir);
   }
 
   /** Returns the absolute path of the file that lists the paths which `lateEdits` counts. */
   editList(id: string): string {
     return resolve(this.#dir, `${id}.edits`);
+  }
+
+  /** Returns the path of the file that lists the state of each file at the start of the write block. */
+  listing(id: string): string {
+    return `${this.#dir}/${id}.listing`;
   }
 
   /**

@@ -63,19 +63,19 @@ export class ManagedDirectoryTransitions {
         await mounts.store.put(managed);
         using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });
         await syncDirectory(oldDirectories.path);
-        this.#blocks.whileMovable(managed, () => mounts.calls.rename(entry, { ...entry, parent: aside }));
+        this.#blocks.whileMovable(path, () => mounts.calls.rename(entry, { ...entry, parent: aside }));
       } else if (managed.isMountPoint) {
         // A disk cannot be renamed aside. It becomes read-only instead, for the shells that are inside.
         managed.isFrozen = mountsAt(path)[0].options[0] === "rw";
         await mounts.store.put(managed);
-        this.#blocks.remove(managed);
+        this.#blocks.uncover(path);
       }
       using bare = mounts.calls.openOrCreate(entry);
       mounts.block(managed);
       if (managed.isFrozen) mounts.calls.makeReadOnly(bare);
       await syncDirectory(parent.path);
       if (managed.original !== undefined) await syncDirectory(dirname(managed.original));
-      const writeBlock = managed.original === undefined ? undefined : managed.writeBlock ?? { immutable: [] };
+      const writeBlock = managed.writeBlock ?? (managed.original === undefined ? undefined : {});
       return await mounts.store.put({ ...managed, writeBlock, isTaken: true });
     } catch (error) {
       await this.#untake(managed);
@@ -95,7 +95,7 @@ export class ManagedDirectoryTransitions {
     if (managed !== undefined && !managed.isTaken) await this.#untake(managed);
     if (managed?.successor === undefined) return managed;
     if (!await exists(dirname(locationOf(managed)))) throw refusal(managed, "its disk is not mounted");
-    this.#blocks.remove(managed);
+    await this.#blocks.remove(managed);
     await this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor);
     await store.remove(id);
   }
@@ -118,10 +118,12 @@ export class ManagedDirectoryTransitions {
     const { store } = this.#mounts;
     using _lock = await store.lock(id);
     const managed = await this.recover(id);
-    if (managed !== undefined) this.#blocks.remove(managed);
+    if (managed !== undefined) await this.#blocks.remove(managed);
     if (managed?.isTaken) {
       if (remains === "original" && managed.original !== undefined) await this.#putBack(managed);
       else await this.#vacate(managed);
+      // The disk below a managed mount point can be reached only now.
+      if (managed.isMountPoint) await this.#blocks.remove({ ...managed, isTaken: false });
     }
     await store.remove(id);
   }
@@ -135,7 +137,6 @@ export class ManagedDirectoryTransitions {
 
   async #putBack(managed: ManagedDirectory): Promise<void> {
     const oldDirectory = managed.original!;
-    this.#blocks.removeAt(oldDirectory, managed);
     if (await exists(oldDirectory)) await repairTree(oldDirectory);
     await this.#vacate(managed, oldDirectory);
     await Deno.remove(dirname(oldDirectory)).catch(ignoreMissing);
@@ -160,8 +161,10 @@ export class ManagedDirectoryTransitions {
       using bare = existsSync(path) ? parent.open(entry.name) : undefined;
       if (managed.isMountPoint) return bare && mounts.thaw(managed, bare);
       if (bare !== undefined) calls.setImmutable(bare, false);
-      if (source !== undefined) calls.rename({ parent: source, name: basename(directory!) }, entry);
-      else if (bare !== undefined && isEmpty(bare)) calls.removeEmpty(entry);
+      if (source !== undefined) {
+        const from = { parent: source, name: basename(directory!) };
+        this.#blocks.whileMovable(directory!, () => calls.rename(from, entry));
+      } else if (bare !== undefined && isEmpty(bare)) calls.removeEmpty(entry);
     } catch (error) {
       if (failing !== undefined) mounts.block({ ...managed, movedTo: path });
       throw error;

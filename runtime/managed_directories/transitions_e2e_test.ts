@@ -1,15 +1,22 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
+import { until } from "../../tests/support/until.ts";
+import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { retry } from "../lib/retry.ts";
 import { run } from "../mirror/context.ts";
+import { LiveCopy } from "../volumes/live_copy.ts";
 import { ManagedDirectoryConsent } from "./consent.ts";
 import { leadsTo, mountsOfManagedDirectory } from "./layers.ts";
 import { ManagedMounts } from "./mod.ts";
 import type { ManagedDirectory } from "./store.ts";
+import { deleteOldDirectory } from "./old_directories.ts";
 import { PlainCopy } from "./plain_copy.ts";
+import { CLOSING } from "./programs.ts";
 import { evictShells } from "./stale_shells.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 import { blockManagedDirectories, ManagedDirectoryTransitions } from "./transitions.ts";
-import { MAX_BLOCK_MOUNTS, WriteBlocks } from "./write_block.ts";
+import { formerCtimesOf, WriteBlocks } from "./write_block.ts";
 
 const { signal } = new AbortController();
 const OWN_DISK = "mount -t tmpfs tmpfs disk/blog";
@@ -201,13 +208,19 @@ Deno.test("a shell cannot write above its directory, also after the rename", asy
 });
 
 Deno.test("the owner can delete the old directory after the conversion, or after its end", async () => {
-  for (const step of ["finish", "end"]) {
+  for (const step of ["finish", "end", "purge"]) {
     await using site = await copiedProject();
     await using shells = await blockedWithShells(site);
     await shells.inner.run("cd /");
     const managed = await site.take();
-    await (step === "finish" ? site.blocks.finish(managed) : site.transitions.end(managed.id, "nothing"));
-    assert.equal(await shell('rm -r "$1"', managed.original!), "");
+    if (step === "finish") await site.blocks.finish(managed);
+    else if (step === "end") await site.transitions.end(managed.id, "nothing");
+    else {
+      await shells.top.run("cd /");
+      await deleteOldDirectory(managed.original!, site.store);
+    }
+    if (step === "purge") assert(!existsSync(managed.original!));
+    else assert.equal(await shell('rm -r "$1"', managed.original!), "");
   }
 });
 
@@ -264,11 +277,150 @@ Deno.test("a program that could still write prevents the write block, and is nam
     site.blocks.impose(site.pending),
     /bash \(pid \d+\) has a file there open for writing/,
   );
-  assert.equal(await user.run(`exec 3>&-; seq ${MAX_BLOCK_MOUNTS} | xargs touch`), "");
-  await assert.rejects(site.blocks.impose(site.pending), /with over 2000 entries; leave that directory/);
-  assert.equal(await user.run("touch new; cd /"), "");
+  assert.equal(await user.run("exec 3>&-; touch new"), "");
   await site.blocks.impose(site.pending);
   assert.match(await site.sh("touch new"), REFUSED);
+});
+
+Deno.test("open directories and other mounts cannot write, during the conversion or after it", async () => {
+  for (const prepare of ["", OWN_DISK]) {
+    await using site = await copiedProject(prepare);
+    await site.sh('mkdir -p data/open data/mounted "$2/view"; touch data/open/rows data/mounted/rows');
+    await using watcher = new OpenShell();
+    await using container = OpenShell.unshared("private");
+    assert.equal(await watcher.run(`exec 3<${site.path}/data/open`), "");
+    assert.equal(await container.run(`mount --bind ${site.path}/data/mounted ${site.dir}/view`), "");
+    const writers = [[watcher, "/proc/self/fd/3"], [container, `${site.dir}/view`]] as const;
+    const finish = async () => await site.blocks.finish(await site.stored());
+    for (const step of [() => site.blocks.impose(site.pending), site.take, finish]) {
+      await step();
+      for (const [each, path] of writers) {
+        for (const edit of [`echo late >>${path}/rows`, `mkdir ${path}/new`, `rm ${path}/rows`]) {
+          assert.match(await each.run(edit), /Read-only|not permitted|No such file/, `${edit} ${prepare}`);
+        }
+      }
+    }
+    const { original, lateChanges } = await site.stored();
+    assert.equal(lateChanges, undefined);
+    if (original !== undefined) assert.equal(await shell('rm -r "$1"', original), "");
+  }
+});
+
+Deno.test("the old directory stays blocked while one of its files is mounted", async () => {
+  await using site = await copiedProject();
+  await using container = OpenShell.unshared("private");
+  await container.run(`cd ${site.dir}; touch view; mount --bind disk/blog/compose.yaml view`);
+  await site.blocks.impose(site.pending);
+  const managed = await site.take();
+  await assert.rejects(site.blocks.finish(managed), /bash \(pid \d+\) has one of its files mounted/);
+  assert.match(await container.run("echo late >>view"), REFUSED);
+  await container.run("umount view");
+  await site.blocks.finish(managed);
+  assert.equal(await shell('rm -r "$1"', managed.original!), "");
+});
+
+Deno.test("an edit in the instant of the rename is reported, and no other edit gets through", async () => {
+  await using site = await copiedProject();
+  await using shells = await blockedWithShells(site);
+  const { calls } = site.mounts;
+  const rename = calls.rename.bind(calls);
+  calls.rename = (...args) => {
+    const script = "echo late >>compose.yaml; rm data/rows; echo late >draft";
+    new Deno.Command("sh", { args: ["-c", script], cwd: site.path }).outputSync();
+    rename(...args);
+  };
+  const managed = await site.take();
+  await shells.assertBlocked();
+  await site.blocks.finish(managed);
+  const { lateChanges, lateEdits } = await site.stored();
+  assert.deepEqual([lateChanges, lateEdits], [["draft"], { files: 1, directories: 0 }]);
+});
+
+Deno.test("each file that a shell creates during its eviction is reported", async () => {
+  await using site = await copiedProject();
+  await site.sh("seq 300 | xargs touch");
+  await using user = new OpenShell();
+  await user.run(`cd ${site.path}`);
+  await site.blocks.impose(site.pending);
+  await site.take();
+  const created = user.run(
+    `n=0; until [ -e ${site.dir}/done ]; do ((n < 20)) && { : >new$n; } 2>/dev/null && let n++; done; echo $n`,
+  );
+  // An eviction fails if a file appears in the emptied directory. The agent repeats it then.
+  await retry(async () => await site.blocks.finish(await site.stored()), CLOSING)
+    .finally(() => Deno.writeTextFile(`${site.dir}/done`, ""));
+  assert.equal((await site.stored()).lateEdits?.files ?? 0, Number(await created));
+});
+
+Deno.test("names that are not UTF-8 are blocked, and keep their owner's immutable attribute", async () => {
+  await using site = await copiedProject();
+  await using user = new OpenShell();
+  await user.run(
+    String.raw`cd ${site.path}; mkdir $'\xfe'; cd $'\xfe'; touch $'\xff' $'\xfd'; chattr +i $'\xfd' .`,
+  );
+  await site.blocks.impose(site.pending);
+  assert.match(await user.run(String.raw`echo late >>$'\xff'`), REFUSED);
+  await site.blocks.finish(await site.take());
+  assert.match(await user.run(String.raw`echo late >>$'\xff'`), /No such file/);
+  await site.transitions.end(site.pending.id, "original");
+  assert.equal(await user.run(String.raw`cd ${site.path}/$'\xfe'; echo more >>$'\xff'`), "");
+  for (const edit of [String.raw`echo more >>$'\xfd'`, "touch new"]) {
+    assert.match(await user.run(edit), REFUSED, edit);
+  }
+});
+
+Deno.test("an undo lifts the write block after a parent directory was renamed", async () => {
+  for (const [prepare, reboots] of [["", false], ["", true], [OWN_DISK, false]] as const) {
+    await using site = await copiedProject(prepare);
+    await site.blocks.impose(site.pending);
+    if (reboots) await shell('umount "$1"', site.path);
+    assert.equal(await shell('cd "$1"; mv disk renamed', site.dir), "");
+    await site.transitions.end(site.pending.id, "original");
+    assert.equal(await shell('cd "$1/renamed/blog"; touch new data/new data/rows', site.dir), "");
+  }
+});
+
+Deno.test("without the immutable attribute, a bypass prevents the block, or is reported", async () => {
+  await using site = await copiedProject("mount -t ramfs ramfs disk; mkdir disk/blog view");
+  await using user = OpenShell.unshared("private");
+  for (const bypass of [`cd ${site.path}`, `cd ${site.dir}; mount --bind disk/blog/data view`]) {
+    assert.equal(await user.run(bypass), "");
+    await assert.rejects(site.blocks.impose(site.pending), /lacks the immutable attribute.* bash \(pid/);
+    assert.equal(await site.sh("touch data/rows"), "");
+  }
+  await user.run("umount view; exec 3<disk/blog/data");
+  await site.blocks.impose(site.pending);
+  assert.match(await site.sh("touch new"), REFUSED);
+  await user.run("echo late >>/proc/self/fd/3/rows");
+  await site.blocks.finish(await site.take());
+  assert.deepEqual((await site.stored()).lateChanges, ["data/rows"]);
+});
+
+Deno.test("the disk below a managed mount point is thawed for the conversion back", async () => {
+  await using site = await copiedProject(OWN_DISK);
+  await site.blocks.impose(site.pending);
+  using copy = await PlainCopy.open(await site.take(), site.store);
+  await copy.begin(signal);
+  await copy.finish(signal);
+  await copy.install();
+  assert.equal(await site.sh(`touch new data/rows; ${FILES}`), AS_BEFORE);
+});
+
+Deno.test("the last copy reads the files that were edited, and not those that were only frozen", async () => {
+  await using site = await copiedProject();
+  await site.sh("ln data/rows link");
+  const createdMs = Date.now();
+  await until("the files count as old", () => Date.now() > createdMs + 2_100);
+  using source = openWithoutLinks(site.path);
+  using copy = new LiveCopy(source, { target: site.volume });
+  await copy.prepare(signal);
+  // Neither edit changes the size or the mtime. The one in the volume stays unless the file is read again.
+  const edit = (file: string) =>
+    `touch -r ${file} "$2/time"; echo edit 1<>${file}; touch -r "$2/time" ${file}`;
+  await site.sh(`${edit("compose.yaml")}; ${edit('"$1/link"')}`);
+  await site.blocks.impose(site.pending);
+  await copy.finish(signal, { formerCtimes: await formerCtimesOf(source, site.store) });
+  assert.equal(await site.sh('cd "$1"; cat compose.yaml link data/rows'), "edit\nedit\nedit");
 });
 
 Deno.test("a missing bare directory is never created, and other files are never hidden", async () => {

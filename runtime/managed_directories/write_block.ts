@@ -1,28 +1,33 @@
 /**
  * The write block makes writes to a directory fail from its last copy into a volume until no program can reach
- * it any more. The services are down meanwhile, so the block never visits all files:
+ * it any more.
  *
- * - A read-only bind mount of the directory onto itself stops every program that comes by the path.
- * - A program whose working directory is inside does not pass that mount. So each entry and each ancestor of a
- *   working directory gets such a mount too, and the working directory itself becomes immutable.
- * - Nothing stops the writes to a file that is already open, so such a file prevents the block.
+ * - The directory is frozen; see `frozen_tree.ts`.
+ * - A read-only bind mount of the directory onto itself keeps workloads from starting on it, and stops the
+ *   programs that come by the path on a file system without the immutable attribute.
+ * - A file that is already open for writing may ignore both, so such a file prevents the block.
+ * - Nothing immutable can be renamed, so the conversion clears the attribute of single files for an instant.
+ *   Before the block ends, a comparison finds every edit that has slipped in.
  */
 
-import { existsSync, lstatSync, readdirSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { type ForeignFile, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
+import { Buffer } from "node:buffer";
+import { existsSync, lstatSync } from "node:fs";
+import { basename, dirname } from "node:path";
+import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing, removeAll, writeAtomically } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";
 import { readWriteBlocks } from "../volumes/mount_table.ts";
-import { isWithin } from "../volumes/names.ts";
+import type { FormerCtimes } from "../volumes/rsync.ts";
+import { editsSince, findImmutable, formerCtimesIn, freeze, thaw } from "./frozen_tree.ts";
 import { openMount } from "./layers.ts";
 import type { ManagedMounts } from "./mod.ts";
-import { CLOSING, enteredDirectories, programsIn } from "./programs.ts";
-import { evictShells } from "./stale_shells.ts";
-import type { ManagedDirectory } from "./store.ts";
+import { CLOSING, otherMountsOf, programsIn } from "./programs.ts";
+import { evictShells, repairTree } from "./stale_shells.ts";
+import type { ManagedDirectory, ManagedDirectoryStore } from "./store.ts";
 
-/** Maximum number of mounts of one write block. */
-export const MAX_BLOCK_MOUNTS = 2_000;
+/** Number of late edits that messages name. */
+const MAX_EXAMPLES = 3;
 
 /** Imposes and lifts write blocks. The caller of each method must hold the managed directory's lock. */
 export class WriteBlocks {
@@ -39,29 +44,25 @@ export class WriteBlocks {
   async impose(managed: ManagedDirectory): Promise<void> {
     const { id, path } = managed;
     const { store } = this.#mounts;
-    if (isCovered(path)) return;
-    await retry(async () => {
-      try {
-        const entered = await this.#apply((await store.get(id))!);
-        await requireNoWriters(path);
-        using tree = openWithoutLinks(path);
-        const later = (await enteredDirectories(tree)).find((each) => !entered.includes(each));
-        if (later !== undefined) {
-          throw refusal(path, `a program keeps entering ${join(path, later)}; stop it`);
-        }
-      } catch (error) {
-        await this.lift((await store.get(id))!);
-        throw error;
-      }
-    }, CLOSING);
+    if (this.#isComplete(managed, path)) return;
+    const awaitWriters = () => retry(() => requireNoWriters(path), CLOSING);
+    await this.lift((await store.get(id))!);
+    await awaitWriters();
+    try {
+      await this.#apply((await store.get(id))!, path);
+      await awaitWriters();
+      await this.#requireNoBypass(path);
+    } catch (error) {
+      await this.lift((await store.get(id))!);
+      throw error;
+    }
   }
 
-  /** Completes a stored write block again, after a boot or a failed conversion has removed its mounts. */
+  /** Completes a stored write block again, after a boot or a failed conversion has removed its mount. */
   async restore(managed: ManagedDirectory): Promise<ManagedDirectory> {
-    const { id, path, writeBlock } = managed;
-    if (writeBlock === undefined || isCovered(path) || !isInPlace(managed)) return managed;
-    await this.#apply(managed);
-    return (await this.#mounts.store.get(id))!;
+    const path = this.#locate(managed);
+    if (path === undefined || this.#isComplete(managed, path)) return managed;
+    return await this.#apply(managed, path);
   }
 
   /**
@@ -69,112 +70,165 @@ export class WriteBlocks {
    * block stays stored, because immutable attributes outlast a reboot and must be cleared later.
    */
   async lift(managed: ManagedDirectory): Promise<void> {
-    if (managed.writeBlock === undefined) return;
-    this.remove(managed);
-    if (managed.writeBlock.immutable.length > 0 && !isInPlace(managed)) return;
-    await this.#mounts.store.put({ ...managed, writeBlock: undefined });
-  }
-
-  /** Makes the directory writable again, wherever it is now. Stores nothing, and so needs no free space. */
-  remove(managed: ManagedDirectory): void {
-    if (managed.original !== undefined) this.removeAt(managed.original, managed);
-    if (!managed.isTaken) this.removeAt(managed.path, managed);
-  }
-
-  /** Like {@linkcode remove}, but only if the directory is at `path`. */
-  removeAt(path: string, { writeBlock, original }: ManagedDirectory): void {
+    const { writeBlock, isTaken, original } = managed;
     if (writeBlock === undefined) return;
-    // An interrupted eviction of shells leaves entries beside the old directory.
-    const root = path === original ? dirname(path) : path;
-    this.#detach((mountPoint) => isWithin(mountPoint, root));
-    this.#makeMutable(path, writeBlock.immutable);
+    const isDeleted = isTaken && original !== undefined && existsSync(dirname(dirname(original)));
+    if (await this.remove(managed) || isDeleted) await this.#forget(managed);
   }
 
-  /** Calls `rename`, which may move the directory. The block moves along. */
-  whileMovable({ path, writeBlock }: ManagedDirectory, rename: () => void): void {
-    if (writeBlock === undefined) return rename();
-    const { calls } = this.#mounts;
-    const isImmutable = writeBlock.immutable.includes(".");
-    this.#detach((mountPoint) => mountPoint === path);
-    using tree = openWithoutLinks(path);
-    if (isImmutable) calls.setImmutable(tree, false);
-    try {
-      rename();
-    } finally {
-      if (isImmutable) calls.setImmutable(tree, true);
-      calls.bindAsWriteBlock(tree);
-    }
+  /** Like {@linkcode lift}, for the disk that is hidden below a managed mount point. */
+  async liftBelow(managed: ManagedDirectory, disk: ForeignFile): Promise<void> {
+    if (managed.writeBlock?.frozen === undefined) return;
+    await thaw(disk, managed.writeBlock.frozen.kept);
+    await this.#forget(managed);
   }
 
   /**
-   * Ends the write block of an old directory that was renamed aside, so that its owner can delete it. First
-   * cuts off the shells that are still inside. Throws, and keeps the block, if that fails.
+   * Makes the directory writable again, wherever it is now. Returns whether it was found. Stores nothing, and so
+   * needs no free space.
    */
-  async finish(managed: ManagedDirectory): Promise<void> {
-    const { original, writeBlock } = managed;
-    if (writeBlock === undefined) return;
-    if (original !== undefined && existsSync(original)) {
-      await evictShells(original).catch(async (error) => {
-        using tree = openWithoutLinks(original);
-        if ((await enteredDirectories(tree)).length > 0) throw error;
-      });
-    }
-    await this.lift(managed);
+  async remove(managed: ManagedDirectory): Promise<boolean> {
+    const path = this.#locate(managed);
+    if (path === undefined) return false;
+    this.uncover(path);
+    if (path === managed.original) await repairTree(path);
+    const { frozen } = managed.writeBlock!;
+    using tree = openWithoutLinks(path);
+    if (frozen !== undefined) await thaw(tree, frozen.kept);
+    return true;
   }
 
-  /** Sets the flags and makes the mounts. Returns the working directories that they protect. */
-  async #apply(managed: ManagedDirectory): Promise<string[]> {
-    const { calls, store } = this.#mounts;
-    const { path } = managed;
-    this.removeAt(path, managed);
-    using held = new DisposableStack();
-    const tree = held.use(openWithoutLinks(path));
-    const entered = [...new Set(await enteredDirectories(tree))];
-    // Open everything before the first mount, which would hide what is below it.
-    const open = (inner: string) => held.use(tree.open(inner));
-    const mutable = entered.map((inner) => ({ inner, directory: open(inner) }))
-      .filter(({ directory }) => !calls.isImmutable(directory));
-    await store.put({ ...managed, writeBlock: { immutable: mutable.map(({ inner }) => inner) } });
-    for (const { inner, directory } of mutable) {
-      calls.setImmutable(directory, true);
-      if (calls.isImmutable(directory)) continue;
-      const reason = "its file system cannot block the writes of the programs that work in";
-      throw refusal(path, `${reason} ${join(path, inner)}; ${LEAVE}`);
-    }
-    const covered = new Set(
-      entered.flatMap((inner) => [...entriesOf(open(inner), inner), ...ancestorsOf(inner)]),
-    );
-    if (covered.size > MAX_BLOCK_MOUNTS) {
-      const directories = entered.map((inner) => join(path, inner)).join(", ");
-      throw refusal(path, `programs work in ${directories}, with over ${MAX_BLOCK_MOUNTS} entries; ${LEAVE}`);
-    }
-    // The mount of the whole directory comes last, so it proves that the block is complete.
-    for (const target of [...Array.from(covered, open), tree]) calls.bindAsWriteBlock(target);
-    return entered;
-  }
-
-  /** Unmounts from the top down, because each mount hides the ones below it. */
-  #detach(isChosen: (mountPoint: string) => boolean): void {
-    const chosen = readWriteBlocks().filter(({ path }) => isChosen(path));
-    for (const mount of chosen.sort((a, b) => a.path.length - b.path.length)) {
+  /** Removes only the block's read-only mount. */
+  uncover(path: string): void {
+    for (const mount of readWriteBlocks().filter((each) => each.path === path)) {
       using opened = openMount(mount);
       this.#mounts.calls.detach(opened);
     }
   }
 
-  #makeMutable(path: string, directories: readonly string[]): void {
-    for (const inner of directories) {
-      try {
-        using directory = openWithoutLinks(join(path, inner));
-        this.#mounts.calls.setImmutable(directory, false);
-      } catch (error) {
-        if (!(error instanceof PathError)) throw error; // Ignore a directory that is gone.
-      }
+  /** Calls `rename`, which may move the directory at `path`. The directory stays frozen. */
+  whileMovable(path: string, rename: () => void): void {
+    const { calls } = this.#mounts;
+    this.uncover(path);
+    using tree = openWithoutLinks(path);
+    if (!calls.isImmutable(tree)) return rename();
+    calls.setImmutable(tree, false);
+    try {
+      rename();
+    } finally {
+      calls.setImmutable(tree, true);
     }
+  }
+
+  /**
+   * Ends the write block of an old directory that was renamed aside, so that its owner can delete it. First
+   * cuts off the programs that still reach it, and stores the edits that have slipped in. Throws, and keeps the
+   * block, if that fails. A disk below a managed mount point cannot be cut off, and so stays frozen.
+   */
+  async finish(managed: ManagedDirectory): Promise<void> {
+    const { original, writeBlock } = managed;
+    if (writeBlock === undefined || original === undefined) return;
+    if (!existsSync(original)) return await this.lift(managed);
+    using tree = openWithoutLinks(original);
+    const ofFile = (await otherMountsOf(tree)).find(({ isDirectory }) => !isDirectory);
+    if (ofFile !== undefined) {
+      throw new RuntimeError("precondition", `${ofFile.program} has one of its files mounted`);
+    }
+    await evictShells(original);
+    using renewed = openWithoutLinks(original);
+    await this.lift(await this.#recordLateEdits(managed, renewed));
+  }
+
+  async #apply(managed: ManagedDirectory, path: string): Promise<ManagedDirectory> {
+    const { calls, store } = this.#mounts;
+    this.uncover(path);
+    using tree = openWithoutLinks(path);
+    const { dev: device, ino: inode } = lstatSync(path);
+    const kept = managed.writeBlock?.frozen?.kept ?? await findImmutable(tree);
+    const frozen = { device, inode, handle: calls.handleOf(tree), kept };
+    const listingFile = store.listing(managed.id);
+    if (managed.writeBlock === undefined) await removeAll(listingFile);
+    const stored = await store.put({ ...managed, writeBlock: { frozen } });
+    calls.bindAsWriteBlock(tree);
+    const listing = await freeze(tree);
+    // Keep an earlier listing, because the last copy was made from that state.
+    if (!existsSync(listingFile)) await writeAtomically(listingFile, listing);
+    return stored;
+  }
+
+  #isComplete({ id, writeBlock }: ManagedDirectory, path: string): boolean {
+    return writeBlock !== undefined && readWriteBlocks().some((mount) => mount.path === path) &&
+      existsSync(this.#mounts.store.listing(id));
+  }
+
+  /** Throws `precondition` if only the mount blocks the directory, and programs do not pass that mount. */
+  async #requireNoBypass(path: string): Promise<void> {
+    using tree = openWithoutLinks(path);
+    if (this.#mounts.calls.isImmutable(tree)) return;
+    const mounting = (await otherMountsOf(tree)).map(({ program }) => program);
+    const programs = new Set([...await programsIn(path), ...mounting]);
+    if (programs.size === 0) return;
+    throw refusal(
+      path,
+      `its file system lacks the immutable attribute, and it is in use by ${[...programs].join(", ")}; ` +
+        "stop what mounts it, leave it in all shells, " +
+        'and name the project with "-f" or "--project-directory"',
+    );
+  }
+
+  async #recordLateEdits(managed: ManagedDirectory, tree: ForeignFile): Promise<ManagedDirectory> {
+    const { store } = this.#mounts;
+    const listing = await Deno.readFile(store.listing(managed.id)).catch(ignoreMissing);
+    const edits = listing === undefined ? [] : await editsSince(tree, listing);
+    if (edits.length === 0) return managed;
+    const paths = edits.map(({ path }) => Buffer.from(path.replace(/^\.\//, ""), "latin1").toString()).sort();
+    const directories = edits.filter(({ isDirectory }) => isDirectory).length;
+    await writeAtomically(store.editList(managed.id), paths.map((path) => `${path}\n`).join(""));
+    const lateEdits = { files: edits.length - directories, directories };
+    return await store.put({ ...managed, lateChanges: paths.slice(0, MAX_EXAMPLES), lateEdits });
+  }
+
+  async #forget(managed: ManagedDirectory): Promise<void> {
+    const { store } = this.#mounts;
+    await store.put({ ...managed, writeBlock: undefined });
+    await removeAll(store.listing(managed.id));
+  }
+
+  /**
+   * Returns the current path of the directory with the write block, also after an ancestor was renamed. Returns
+   * undefined while its disk is unmounted, even if the mount point or a directory beneath it has that path.
+   */
+  #locate({ path, original, isTaken, writeBlock }: ManagedDirectory): string | undefined {
+    if (writeBlock === undefined) return undefined;
+    // The eviction of shells gives an old directory a new inode.
+    if (original !== undefined && existsSync(original)) return original;
+    if (isTaken || writeBlock.frozen === undefined) return undefined;
+    const { device, inode, handle } = writeBlock.frozen;
+    const isIt = (candidate: string) =>
+      basename(candidate) === basename(path) && existsSync(candidate) && lstatSync(candidate).ino === inode;
+    if (isIt(path)) return path;
+    // The mount follows a rename on every file system. The handle also outlasts a reboot.
+    const covered = readWriteBlocks().find(({ path }) => isIt(path) && lstatSync(path).dev === device);
+    if (covered !== undefined || handle === undefined) return covered?.path;
+    let ancestor = dirname(path);
+    while (!existsSync(ancestor)) ancestor = dirname(ancestor);
+    const found = this.#mounts.calls.pathOfHandle(handle, { near: ancestor });
+    return found !== undefined && isIt(found) ? found : undefined;
   }
 }
 
-const LEAVE = 'leave that directory in all shells, and name the project with "-f" or "--project-directory"';
+/** Returns the ctimes that a write block has overwritten in a directory, if the directory has a block. */
+export async function formerCtimesOf(
+  directory: ForeignFile,
+  store: ManagedDirectoryStore,
+): Promise<FormerCtimes | undefined> {
+  const { dev, ino } = await Deno.stat(directory.path);
+  const managed = (await store.list()).find(({ writeBlock }) =>
+    writeBlock?.frozen?.device === dev && writeBlock.frozen.inode === ino
+  );
+  const listing = managed && await Deno.readFile(store.listing(managed.id)).catch(ignoreMissing);
+  return listing && formerCtimesIn(listing);
+}
 
 /**
  * Throws `precondition` if a program has a file in a directory open for writing. With `ignoresServices`, only
@@ -189,37 +243,6 @@ export async function requireNoWriters(path: string, { ignoresServices = false }
   const remedy = "stop that program or let it write elsewhere, and try again. " +
     'To save the output of "hypercore" with ">" or "tee", name a file outside that directory';
   throw refusal(path, `${reason}; ${remedy}`);
-}
-
-/**
- * Whether the directory with the write block is at its stored path. It is not while its disk is unmounted,
- * even if the mount point or a directory beneath it has that path.
- */
-function isInPlace({ path, inode, original, isTaken }: ManagedDirectory): boolean {
-  // The eviction of shells gives an old directory a new inode, and its owner may have deleted it.
-  if (isTaken) return original === undefined || existsSync(dirname(dirname(original)));
-  const found = lstatSync(path, { throwIfNoEntry: false });
-  return found !== undefined && (inode === undefined || found.ino === inode);
-}
-
-function isCovered(path: string): boolean {
-  return readWriteBlocks().some((mount) => mount.path === path);
-}
-
-/**
- * Returns the relative paths of the files and directories in the directory `inner`. Omits names that are not
- * UTF-8, because their mounts could not be found again.
- */
-function entriesOf(directory: ForeignFile, inner: string): string[] {
-  return readdirSync(directory.path, { withFileTypes: true })
-    .filter((entry) => (entry.isFile() || entry.isDirectory()) && !entry.name.includes("\ufffd"))
-    .map(({ name }) => join(inner, name));
-}
-
-/** Returns the ancestors of a relative path, without ".". */
-function ancestorsOf(inner: string): string[] {
-  const parent = dirname(inner);
-  return parent === "." ? [] : [parent, ...ancestorsOf(parent)];
 }
 
 function refusal(path: string, reason: string): RuntimeError {

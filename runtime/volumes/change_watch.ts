@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { constants } from "node:fs";
+import { constants, readFileSync } from "node:fs";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { mountsAt } from "./mount_table.ts";
 
@@ -11,6 +11,7 @@ const [FAN_MARK_ADD_FILESYSTEM, FAN_ONDIR, FAN_Q_OVERFLOW] = [0x101, 0x4000_0000
  * is FAN_MOVE, FAN_CREATE and FAN_DELETE.
  */
 const [MODIFIED, CLOSED, REPLACED] = [0x6, 0x8, 0x3c0];
+const FAN_ATTRIB = 0x4;
 const [INFO_TYPE_FID, INFO_TYPE_DFID_NAME] = [1, 2];
 const [AT_FDCWD, O_PATH, O_CLOEXEC, PATH_MAX] = [-100, 0o10000000, 0o2000000, 4_096];
 const [ENOENT, EAGAIN, ESTALE] = [2, 11, 116];
@@ -37,6 +38,12 @@ const [READ_BYTES, MAX_READS] = [64 << 10, 128];
  * milliseconds.
  */
 const TIME_STEP_MS = 1_000;
+
+/**
+ * Name of the process that makes all files of a directory immutable before their last copy. The watch ignores
+ * that, because no copy has the attribute, and every file would count as changed.
+ */
+export const FREEZING_PROCESS = "hypercore-block";
 
 /**
  * The changes in a watched directory. Paths are Latin-1 strings, because file names can contain any bytes.
@@ -76,6 +83,8 @@ export class ChangeWatch implements Disposable {
   readonly #names = new Map<string, number>();
   /** The fanotify descriptor. Negative once the watch has stopped or lost events. */
   #fd: number;
+  /** The process that has last changed attributes. It is forgotten after a pause, because pids are reused. */
+  #changer: { pid: number; isFreezing: boolean } | undefined;
 
   /**
    * Starts watching the directory `path` for changed files. The caller must sync the file system afterwards,
@@ -126,7 +135,10 @@ export class ChangeWatch implements Disposable {
     const buffer = this.#buffer;
     for (let turn = 0; turn < MAX_READS && this.#fd >= 0; turn++) {
       const length = Number(libc.read(this.#fd, buffer, BigInt(READ_BYTES)));
-      if (length < 0 && lastErrno() === EAGAIN) return true;
+      if (length < 0 && lastErrno() === EAGAIN) {
+        if (turn === 0) this.#changer = undefined;
+        return true;
+      }
       for (let at = 0; at < length; at += buffer.readUInt32LE(at)) {
         this.#note(buffer.subarray(at, at + buffer.readUInt32LE(at)));
       }
@@ -140,6 +152,7 @@ export class ChangeWatch implements Disposable {
     const mask = event.readUInt32LE(8);
     const add = (masks: Map<string, number>, key: string) => masks.set(key, mask | (masks.get(key) ?? 0));
     if (mask & FAN_Q_OVERFLOW) this.#stop();
+    if ((mask & ~FAN_ONDIR) === FAN_ATTRIB && this.#isFreezing(event.readInt32LE(20))) return;
     for (let at = event.readUInt16LE(6); at < event.length; at += event.readUInt16LE(at + 2)) {
       const handle = event.subarray(at + 12);
       const end = handleBytes(handle);
@@ -148,6 +161,20 @@ export class ChangeWatch implements Disposable {
         add(this.#names, handle.toString("latin1", 0, handle.indexOf(0, end) + 1));
       } else this.#stop();
     }
+  }
+
+  /** Returns whether a process is root's {@linkcode FREEZING_PROCESS}. */
+  #isFreezing(pid: number): boolean {
+    if (this.#changer?.pid === pid) return this.#changer.isFreezing;
+    let status = "";
+    try {
+      status = readFileSync(`/proc/${pid}/status`, "latin1");
+    } catch {
+      // The process has exited, so its changes count.
+    }
+    const isFreezing = status.startsWith(`Name:\t${FREEZING_PROCESS}\n`) && status.includes("\nUid:\t0\t");
+    this.#changer = { pid, isFreezing };
+    return isFreezing;
   }
 
   /**

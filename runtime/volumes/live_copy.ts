@@ -10,6 +10,8 @@ import {
   CHANGED,
   ChangedFiles,
   EXACT_COPY,
+  type FormerCtimes,
+  isOnlyFrozen,
   listChanges,
   LIVE_ATTEMPTS,
   parentOf,
@@ -173,9 +175,12 @@ export class LiveCopy implements StagedCopy {
    * It visits all files if {@linkcode prepare} was not called, if the kernel has not reported every change,
    * or if a changed file has hard links. A changed file is read in full, and written only where it differs.
    * After {@linkcode prepare}, only the changed files are synced, so this does not wait for the writes of
-   * other programs.
+   * other programs. Pass `formerCtimes` if the source was made immutable.
    */
-  async finish(signal: AbortSignal): Promise<"changed" | "all"> {
+  async finish(
+    signal: AbortSignal,
+    { formerCtimes }: { formerCtimes?: FormerCtimes } = {},
+  ): Promise<"changed" | "all"> {
     using watch = this.#watch;
     this.#watch = undefined;
     // Sync individual files only on a file system that other programs share. A disk image has no other
@@ -186,9 +191,13 @@ export class LiveCopy implements StagedCopy {
       : undefined;
     this.#isSynced = false;
     const changes = (await this.#innerMounts()).length === 0 ? await watch?.end() : undefined;
+    const { sinceMs } = this.#changed;
+    for (const path of changes?.files ?? []) {
+      if (isOnlyFrozen(path.slice(1), { formerCtimes, sinceMs })) changes!.files.delete(path);
+    }
     const places = changes && await this.#copyChanges(changes, signal);
     if (places === undefined) {
-      await this.#copyAll(passStart(), { signal });
+      await this.#copyAll(passStart(), { formerCtimes, signal });
       if (this.#changed.mayCreateNonRegular) await this.#rsync([], { signal });
     }
     if (unsynced === undefined) await syncFileSystem(this.#root, signal);
@@ -226,7 +235,10 @@ export class LiveCopy implements StagedCopy {
    * Runs one rsync pass over all files, in the same way as a move between nodes. Returns true if the pass
    * missed nothing except the changes made while it ran.
    */
-  async #copyAll(start: PassStart, { accepted, signal }: Run): Promise<boolean> {
+  async #copyAll(
+    start: PassStart,
+    { accepted, formerCtimes, signal }: Run & { formerCtimes?: FormerCtimes },
+  ): Promise<boolean> {
     const { inside } = this.#source;
     const changed = this.#changed;
     const { sinceMs } = changed;
@@ -235,7 +247,7 @@ export class LiveCopy implements StagedCopy {
       access: this.#access,
       signal,
     });
-    await changed.read(list, start).finally(() => list.return(undefined));
+    await changed.read(list, start, { formerCtimes }).finally(() => list.return(undefined));
     await changed.markForComparison(this.#target, { root: this.#root, signal });
     let doneBytes = 0;
     const onBytes = (bytes: number) =>

@@ -1,14 +1,17 @@
-import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
 import { DISK_ENTRIES, isWithin } from "./names.ts";
 import { follow } from "./node_paths.ts";
 import { mountsAt } from "./mount_table.ts";
+import type { FormerCtimes } from "./rsync.ts";
 
 export interface NodeSourcesOptions {
   /** The agent's data directory, which must never be the source of a copy. */
   dataDir: string;
+  /** Returns the ctimes that a write block has overwritten in a directory. */
+  formerCtimesOf?(directory: ForeignFile): Promise<FormerCtimes | undefined>;
 }
 
 /** Copies host directories that are converted to volumes. Only root may choose these directories. */
@@ -39,8 +42,10 @@ export class NodeSources {
       finish: async (signal) => {
         using present = openWithoutLinks(path);
         const [was, is] = await Promise.all([opened, present].map(({ path }) => Deno.stat(path)));
-        if (was.dev === is.dev && was.ino === is.ino) return await copy.finish(signal);
-        throw refusal(path, "it was replaced meanwhile; deploy again");
+        if (was.dev !== is.dev || was.ino !== is.ino) {
+          throw refusal(path, "it was replaced meanwhile; deploy again");
+        }
+        return await copy.finish(signal, { formerCtimes: await this.#options.formerCtimesOf?.(opened) });
       },
       [Symbol.dispose]: () => stack.dispose(),
     };

@@ -287,6 +287,21 @@ export async function* listChanges(
 }
 
 /**
+ * The ctimes that files had before they were made immutable, which is no change that a copy needs. The keys are
+ * relative paths in Latin-1, and the values are seconds since the epoch, as `find` prints them.
+ */
+export type FormerCtimes = ReadonlyMap<string, string>;
+
+/** Returns whether nothing has happened to a file since `sinceMs`, except that it was made immutable. */
+export function isOnlyFrozen(
+  path: string,
+  { formerCtimes, sinceMs }: { formerCtimes?: FormerCtimes; sinceMs: number },
+): boolean {
+  const ctime = formerCtimes?.get(path);
+  return ctime !== undefined && Number(ctime) * 1_000 <= sinceMs;
+}
+
+/**
  * Tracks which received files may differ from the sender's files, over the rsync runs of one volume transfer.
  *
  * rsync skips a file if its size and modification time are the same on both sides. But programs can set
@@ -354,7 +369,11 @@ export class ChangedFiles {
    * bytes that follow the list in the last chunk that was read, or undefined if the data ends before the list
    * does.
    */
-  async read(data: AsyncIterator<Uint8Array>, start: PassStart): Promise<Uint8Array | undefined> {
+  async read(
+    data: AsyncIterator<Uint8Array>,
+    start: PassStart,
+    { formerCtimes }: { formerCtimes?: FormerCtimes } = {},
+  ): Promise<Uint8Array | undefined> {
     const [last, former, { sinceMs }] = [this.#last, this.#inodes, this];
     // Do not trust the list of changed files if the sending node's clock was set back. A changed file could
     // then have a ctime before `sinceMs`, and be missing from the list.
@@ -375,11 +394,13 @@ export class ChangedFiles {
       }
       if (count > this.#maxChanges) this.#steadyDirectories.clear();
       else if (entry === "special") this.#hasSpecialFiles = true;
-      else if (entry.startsWith("f ")) this.#changedFiles.add(entry.slice(2));
-      else {
-        const [, inode, ctime, mtime, path] = /^d (\S+) (\S+) (\S+) (.*)$/s.exec(entry) ?? [];
+      else if (entry.startsWith("f ")) {
+        if (!isOnlyFrozen(entry.slice(2), { formerCtimes, sinceMs })) this.#changedFiles.add(entry.slice(2));
+      } else {
+        const [, inode, listedCtime, mtime, path] = /^d (\S+) (\S+) (\S+) (.*)$/s.exec(entry) ?? [];
         if (path === undefined) throw new RuntimeError("failed", "the list of changed files is damaged");
         this.#inodes.set(path, inode);
+        const ctime = formerCtimes?.get(path) ?? listedCtime;
         // A directory counts as renamed if its path now has another inode. It also counts if its ctime has
         // changed without its mtime, which happens when it is renamed and then renamed back.
         const isRenamed = former.get(path) !== inode || (Number(ctime) * 1_000 > sinceMs && ctime !== mtime);

@@ -37,7 +37,7 @@ Deno.test("no edit gets lost in the old directory of a conversion", async ({ ste
     {
       using _request = await root.requestWriteBlock(cwd);
       await node.call("hypercore.v1.CoverService/Settle", { application: "blog" });
-      assert.match(await user.run("touch notes/today"), /Read-only/);
+      assert.match(await user.run("touch notes/today"), /not permitted/);
       assert.match(await user.run("touch new"), /not permitted/);
     }
     await until("it is lifted", async () => await user.run("touch new notes/today") === "");
@@ -61,12 +61,13 @@ Deno.test("no edit gets lost in the old directory of a conversion", async ({ ste
     assert.equal(await shell('rm -r "$1"', oldDirectory), "");
   });
 
-  await step("the edits that a conversion by 0.5.0 has left behind are still reported", async () => {
+  await step("the edits that a conversion has left behind are reported", async () => {
     const store = new ManagedDirectoryStore(node.dataDir);
     const [managed] = await store.list();
     write(`${managed.original}/draft`, "only here");
     await store.put({ ...managed, lateChanges: ["draft"], lateEdits: { files: 1, directories: 0 } });
-    await node.call("hypercore.v1.CoverService/Settle", { application: "blog" });
+    const settled = await node.call("hypercore.v1.CoverService/Settle", { application: "blog" });
+    assert.match(JSON.stringify(settled), /1 file changed in/);
     const shown = await cli("apps blog");
     assert.match(shown, /1 file changed in .* such as "draft"/);
     assert.doesNotMatch(shown, /you can delete/);

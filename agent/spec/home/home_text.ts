@@ -22,8 +22,10 @@ export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, 
  * Describes what programs on `node` changed in a host directory after it had been copied into its volume: how
  * much changed, where the changes are, and how to list them.
  */
-function lateChangesText(
-  directory: Pick<HomeFolder, "path" | "original" | "lateChanges" | "lateEdits">,
+export function lateChangesText(
+  directory: Pick<HomeFolder, "path" | "original" | "lateChanges"> & {
+    lateEdits?: { files: number; directories: number; list: string };
+  },
   node: string,
 ): string {
   const { path, original, lateChanges, lateEdits } = directory;

@@ -11,6 +11,7 @@ import {
   IdentifiedPathSchema,
   type SettleCoversRequest,
 } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { openWithoutLinks } from "../../../runtime/files/foreign_trees.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
@@ -27,12 +28,13 @@ import {
   type ManagedDirectory,
   ManagedDirectoryStore,
 } from "../../../runtime/managed_directories/store.ts";
-import { programsIn } from "../../../runtime/managed_directories/programs.ts";
+import { otherMountsOf, programsIn } from "../../../runtime/managed_directories/programs.ts";
 import { writablePathsOf } from "../../../runtime/writable_paths.ts";
 import { writersOf } from "../../../runtime/write_history.ts";
 import { clientApi } from "../../rpc/access.ts";
 import { all, rules } from "../../rpc/scope.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import { lateChangesText } from "../../spec/home/home_text.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
 import type { ManagedDirectoryVolumes } from "../volumes/managed_directory_volumes.ts";
@@ -256,8 +258,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   async #status(managed: ManagedDirectory) {
     const { live } = mountsOfManagedDirectory(managed);
     const state = !managed.isTaken ? "pending" : live ? "live" : "away";
-    const { path, volume, original, problem } = await this.#describe(managed);
+    const directory = await this.#describe(managed);
+    const { path, volume, original, problem, lateChanges } = directory;
     const warnings = [
+      lateChanges.length > 0 && lateChangesText(directory, this.#options.nodeName),
       original !== "" && await oldDirectoryWarning({ path, original }),
       live?.isUnbindable && !await isUnbindableInNewNamespace(managed) &&
       "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
@@ -358,7 +362,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
 async function oldDirectoryWarning(
   { path, original }: { path: string; original: string },
 ): Promise<string | undefined> {
-  const programs = await programsIn(original);
+  using tree = openWithoutLinks(original);
+  const mounting = (await otherMountsOf(tree)).map(({ program }) => program);
+  const programs = [...new Set([...await programsIn(original), ...mounting])];
   if (programs.length === 0) return undefined;
   return `the old directory of ${path} is still used by ${programs.join(", ")}; restart those programs`;
 }

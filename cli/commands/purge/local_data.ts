@@ -113,7 +113,7 @@ export async function deleteLocalData(
   if (docker !== undefined) {
     await attempt(deleteDockerLeftovers(application, { engine: DockerEngine.find(io)!, leftovers: docker }));
   }
-  for (const { path } of oldDirectories) await attempt(deleteOldDirectory(path));
+  for (const { path } of oldDirectories) await attempt(deleteOldDirectory(path, options));
   if (mounts.length === 0) return problems;
   // If this process's working directory is inside a managed directory that is about to be removed, leave it
   // first. A process whose working directory is gone cannot start programs.
