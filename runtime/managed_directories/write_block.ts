@@ -94,7 +94,11 @@ export class WriteBlocks {
     if (path === managed.original) await repairTree(path);
     const { frozen } = managed.writeBlock!;
     using tree = openWithoutLinks(path);
-    if (frozen !== undefined) await thaw(tree, frozen.kept);
+    if (frozen === undefined) return true;
+    // `tree` is writable below the new mount, which keeps workloads from starting on files that are still frozen.
+    this.#mounts.calls.bindAsWriteBlock(tree);
+    await thaw(tree, frozen.kept);
+    this.uncover(path);
     return true;
   }
 
