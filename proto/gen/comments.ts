@@ -320,7 +320,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.HomeFolder.path": "Absolute path of the managed directory, without symbolic links.",
   "hypercore.v1.HomeFolder.original": "Path to which the directory from before the conversion to a volume was renamed. Empty if there was no\nsuch directory, or if it has been deleted.",
   "hypercore.v1.HomeFolder.problem": "Why the managed directory's path does not show the volume's files although this node has the volume.\nEmpty if the path shows them.",
-  "hypercore.v1.HomeFolder.late_changes": "Relative paths of some files that changed in the old host directory after it was copied to the volume.\nOnly conversions by releases up to 0.5.0, which did not block writes, have any.",
+  "hypercore.v1.HomeFolder.late_changes": "Relative paths of some files that changed in the old host directory after it was copied to the volume.",
   "hypercore.v1.HomeFolder.late_edits": "The changes made in the old host directory after it was copied to the volume. Absent if nothing has\nchanged, or if version 0.4.0 has set up the managed directory.",
   "hypercore.v1.LateEdits": "The changes that programs on the host made in an old directory after it was last copied to the volume. The\nvolume does not have these changes.",
   "hypercore.v1.LateEdits.list": "Path of a file on the node that lists all changed paths, one per line.",

@@ -275,7 +275,6 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
 
   /**
    * Relative paths of some files that changed in the old host directory after it was copied to the volume.
-   * Only conversions by releases up to 0.5.0, which did not block writes, have any.
    *
    * @generated from field: repeated string late_changes = 6;
    */
