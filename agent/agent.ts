@@ -48,7 +48,7 @@ import {
 } from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 import { SECRETS_FILE } from "./cluster/members/cluster_secrets.ts";
-import { eraseIfRemoved } from "./node/erasure.ts";
+import { eraseIfRemoved, eraseVariablesIfRemoved } from "./node/erasure.ts";
 import { refuseRemoved } from "./cluster/members/removal_mark.ts";
 
 export { BUILD_CHECKS } from "./node/build_checks.ts";
@@ -155,12 +155,14 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
-  await eraseIfRemoved(dataDir, log); // in case the agent was killed after the removal
+  await using stack = new AsyncDisposableStack();
+  // Both erasures also run at a start, in case the agent was killed after the removal.
+  stack.defer(() => eraseVariablesIfRemoved(config, log));
+  await eraseIfRemoved(dataDir, log);
   refuseRemoved(dataDir);
   await checkNewIngress(config);
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
-  await using stack = new AsyncDisposableStack();
   // Lock the agent's directories first and release them last, because everything below uses them.
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));

@@ -59,6 +59,9 @@ export interface ContainerdInfo {
  */
 export const START_TIMEOUT_MS = 120_000;
 
+/** Name of the file in the data directory that has the socket of an external containerd. */
+export const EXTERNAL_FILE = "external-containerd";
+
 /** Oldest supported release of containerd: major and minor version. */
 const MIN_VERSION = [1, 6] as const;
 
@@ -97,7 +100,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
 
   constructor(options: ContainerdSupervisorOptions) {
     this.#options = options;
-    this.#externalFile = `${options.dataDir}/external-containerd`;
+    this.#externalFile = `${options.dataDir}/${EXTERNAL_FILE}`;
     // The socket for the agent's own containerd. Use the configured socket only if it is in the data
     // directory, because a socket elsewhere may belong to another program's containerd.
     this.#privateSocket = options.socket.startsWith(`${options.dataDir}/`)

@@ -2,9 +2,11 @@ import assert from "node:assert/strict";
 import { startContainerd, sweepContainerd } from "../../tests/support/containerd.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
+import { anyJson, RUNTIME_SPEC_TYPE_URL } from "./any.ts";
 import { ContainerdClient } from "./client.ts";
+import { eraseDatabase } from "./erasure.ts";
 import { waitUntilReady } from "./retries.ts";
-import { ContainerdSupervisor, type ContainerdSupervisorOptions, isSupported } from "./mod.ts";
+import { ContainerdSupervisor, type ContainerdSupervisorOptions, EXTERNAL_FILE, isSupported } from "./mod.ts";
 
 /**
  * Creates directories and supervisors for a private containerd; disposal ends containerd and deletes the
@@ -52,6 +54,47 @@ Deno.test("the supervisor uses an existing containerd", async () => {
   await supervisor[Symbol.asyncDispose]();
   await containerd.client().version.version({});
   await assert.rejects(Deno.stat(`${there.dir}/data/containerd`), Deno.errors.NotFound);
+});
+
+Deno.test("only a private database without foreign records is erased", async () => {
+  await using there = await place();
+  const { dir, socket } = there;
+  const options = {
+    socket,
+    namespace: "test",
+    dataDir: `${dir}/data`,
+    stateDir: `${dir}/state`,
+    log: silentLog,
+  };
+  const database = `${dir}/data/containerd/root/io.containerd.metadata.v1.bolt/meta.db`;
+  const hasMarker = async () => (await Deno.readTextFile(database)).includes("SECRET=marker");
+  const change = async (work: (client: ContainerdClient) => Promise<unknown>) => {
+    await using supervisor = there.supervisor();
+    await supervisor.start();
+    await using client = new ContainerdClient(options);
+    await work(client);
+  };
+  const spec = anyJson(RUNTIME_SPEC_TYPE_URL, { process: { env: ["SECRET=marker"] } });
+  await change((client) =>
+    client.containers.create({ container: { id: "web", runtime: { name: "any" }, spec } })
+  );
+  assert.match(await eraseDatabase(options) ?? "", /container "web"/);
+  await change(async (client) => {
+    await client.namespaces.create({ namespace: { name: "other" } });
+    await client.containers.delete({ id: "web" });
+  });
+  assert.match(await eraseDatabase(options) ?? "", /namespace "other"/);
+  assert.ok(await hasMarker());
+  await change((client) => client.namespaces.delete({ name: "other" }));
+  {
+    await using external = await startContainerd();
+    assert.match(await eraseDatabase({ ...options, socket: external.socket }) ?? "", /does not run/);
+    await external.client().version.version({});
+    await Deno.remove(`${dir}/data/${EXTERNAL_FILE}`);
+  }
+  assert.equal(await eraseDatabase(options), undefined);
+  await assert.rejects(hasMarker(), Deno.errors.NotFound);
+  assert.equal(await eraseDatabase(options), undefined);
 });
 
 Deno.test("no private containerd replaces an existing one that is down for a moment", async () => {
