@@ -1,3 +1,4 @@
+import type { AllowedPath } from "./allowlist.ts";
 import type { DockerSockets } from "./files/docker_sockets.ts";
 import type { RuntimeSelection } from "./catalog/mod.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "./disk_level.ts";
@@ -364,6 +365,11 @@ export interface ContainerInfo {
   logLimits?: LogLimits;
   /** See {@linkcode ContainerSpec.discardsOutput}. */
   discardsOutput?: boolean;
+  /**
+   * The host paths that the container mounts, with their symbolic links resolved; absent if there are none.
+   * After `changeSources`, includes the former paths for as long as the task has them.
+   */
+  hostPaths?: readonly AllowedPath[];
   /** Lowest TCP port in the image's `EXPOSE` declarations. Set only by `create`. */
   exposedPort?: number;
   /** Set by `restart` if the writable layer was missing and was replaced by an empty one. */

@@ -16,6 +16,7 @@ import {
   splitEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
+import { DeployedPaths } from "../../runtime/deployed_paths.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
@@ -41,6 +42,10 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
       `Cannot allow "${open}": all workloads could access the project ${directory}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
         `first run "hypercore node disallow project:${directory}"`,
     );
+  }
+  for (const { application, what } of added.map(splitEntry)) {
+    // From now on the path counts as allowed by hand, so that no deploy withdraws it.
+    if (application && allowedPath(what)) await new DeployedPaths(dataDir, application).remove([what]);
   }
   if (added.length > 0) await allowlist.add(added);
   const notes = added.flatMap((entry) => allowedPath(splitEntry(entry).what) ?? []).filter(({ path }) =>

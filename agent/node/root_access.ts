@@ -2,6 +2,7 @@ import { basename, dirname, resolve } from "node:path";
 import {
   allowCommand,
   type AllowedPath,
+  allowedPath,
   Allowlist,
   entryFor,
   isClusterGrant,
@@ -32,6 +33,7 @@ import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
+import { DeployedPaths } from "../../runtime/deployed_paths.ts";
 import { retry } from "../../runtime/lib/retry.ts";
 import { CLOSING } from "../../runtime/managed_directories/programs.ts";
 import { requireNoWriters } from "../../runtime/managed_directories/write_block.ts";
@@ -138,6 +140,8 @@ export class RootAccess {
     const subjects = entries.map(subjectOf);
     const allowlist = this.#allowlist;
     const replaced = allowlist.list().stored.filter((entry) => subjects.includes(subjectOf(entry)));
+    const paths = shown.flatMap((each) => allowedPath(each) ?? []).map(pathEntry);
+    if (paths.length > 0) await new DeployedPaths(this.dataDir, this.application).add(paths);
     await allowlist.add(entries);
     return async () => {
       await allowlist.remove(entries);

@@ -189,6 +189,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
   const { grants } = stack.add(openGrants({
     nodeId,
     nodeName: config.nodeName,
+    dataDir: config.dataDir,
     allowlist: new Allowlist(config),
     manager,
     core: cluster.core,

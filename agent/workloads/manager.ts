@@ -345,6 +345,11 @@ export class WorkloadManager implements AsyncDisposable {
     await interruptWorkload(this.#context, this.get(id), options);
   }
 
+  /** Stops a workload's process for good, and keeps its files; see {@linkcode Supervisor.fail}. */
+  fail(id: string, options: { reason: string; graceMs: number }): Promise<void> {
+    return this.#supervisor.fail(id, options);
+  }
+
   /** Deletes a volume of this node and its data. Throws `precondition` while a workload uses it. */
   async removeVolume(name: string): Promise<void> {
     const owner = this.#volumeOwner(name);

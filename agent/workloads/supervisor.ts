@@ -189,16 +189,16 @@ export class Supervisor {
    */
   async fail(
     id: string,
-    { reason, onEnded }: { reason: string; onEnded: () => Promise<void> },
+    { reason, graceMs = 0, onEnded }: { reason: string; graceMs?: number; onEnded?: () => Promise<void> },
   ): Promise<void> {
     const { queue, workloads, closing, options: { engine } } = this.#context;
     await queue.run(id, async () => {
       const workload = workloads.get(id);
       if (workload?.phase !== "running" && workload?.phase !== "backing-off") return;
-      // Kill the workload without a grace period, during which it could keep writing.
-      await engine.end(id, { graceMs: 0, signal: closing.signal });
+      // By default there is no grace period, during which the workload could keep writing.
+      await engine.end(id, { graceMs, signal: closing.signal });
       workload.setTimer(undefined);
-      await onEnded();
+      await onEnded?.();
       workload.record = { ...workload.record, exitReason: reason };
       await this.#finish(workload, "failed", reason);
     });

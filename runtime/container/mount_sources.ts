@@ -15,14 +15,7 @@ import { findReplacedMounts, type ReplacedMount, type RequestedMount } from "../
 import { type EngineContext, findTask } from "./context.ts";
 import { readIfThere } from "./orphaned_processes.ts";
 import { isProcessOf, processAgeMs } from "./processes.ts";
-import {
-  decodeJson,
-  decodeLabels,
-  ENGINE_PREFIX,
-  type EngineRecord,
-  recordLabels,
-  updateLabels,
-} from "./record.ts";
+import { decodeJson, type EngineRecord, hostPathsOf, recordLabels, updateLabels } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 
 /**
@@ -32,27 +25,15 @@ import { originalSpec } from "./task_namespace.ts";
 const WITH_MOUNT_TABLE = ["runc", "crun", "vm"];
 
 /**
- * Key of the container label that lists the mounts whose source was changed while the container was running.
- * Its value is {@linkcode PendingTargets} as JSON.
- */
-const PENDING_LABEL = `${ENGINE_PREFIX}pendingTargets`;
-
-/**
- * The container paths of the mounts whose host sources were changed while the container was running. The
- * running process, `pid`, still has the old sources mounted.
- */
-interface PendingTargets {
-  pid: number;
-  targets: string[];
-}
-
-/**
  * Returns the mounts of a running container whose source path now leads to different files than the container
  * has mounted. Implements `ContainerEngine.replacedMounts`.
  */
 export async function replacedMounts(
   context: Pick<EngineContext, "client" | "folders">,
-  { container, record }: { container: Container; record: Pick<EngineRecord, "options" | "vm"> },
+  { container, record }: {
+    container: Container;
+    record: Pick<EngineRecord, "options" | "vm" | "pendingTargets">;
+  },
 ): Promise<ReplacedMount[]> {
   if (!WITH_MOUNT_TABLE.includes(record.options.runtime.name)) return [];
   const spec = originalSpec(decodeJson(container.spec!) as Record<string, unknown>);
@@ -78,7 +59,7 @@ export async function replacedMounts(
   // process may have exited in the meantime, and another process may have got its pid.
   if (task.length === 0 || !await isProcessOf(container.id, pid).catch(() => false)) return [];
   const startedAtMs = Date.now() - (processAgeMs(pid) ?? 0);
-  const targets = pendingTargets(container, pid);
+  const targets = record.pendingTargets?.pid === pid ? record.pendingTargets.targets : [];
   const pending = mounts.filter(({ target }) => targets.includes(target));
   const replaced = await findReplacedMounts(mounts.filter((mount) => !pending.includes(mount)), {
     root: `/proc/${pid}/root`,
@@ -123,19 +104,16 @@ export async function changeSources(
     mounts: record.options.mounts?.map((mount) => byTarget.get(mount.target) ?? mount),
   };
   const { pid = 0 } = await findTask(context, container.id, signal) ?? {};
-  const pending: PendingTargets = {
+  const earlier = record.pendingTargets?.pid === pid ? record.pendingTargets : undefined;
+  const pendingTargets = {
     pid,
-    targets: [...new Set([...pendingTargets(container, pid), ...byTarget.keys()])],
+    targets: [...new Set([...earlier?.targets ?? [], ...byTarget.keys()])],
+    hostPaths: earlier?.hostPaths ?? hostPathsOf(record.options),
   };
   await updateLabels(context, container.id, {
-    labels: { ...labels, [PENDING_LABEL]: JSON.stringify(pending), ...recordLabels({ options }) },
+    labels: { ...labels, ...recordLabels({ options, pendingTargets }) },
     spec: { ...spec, mounts: specMounts },
     container,
     signal,
   });
-}
-
-function pendingTargets(container: Container, pid: number): string[] {
-  const pending: PendingTargets | null = JSON.parse(decodeLabels(container)[PENDING_LABEL] ?? "null");
-  return pending?.pid === pid ? pending.targets : [];
 }

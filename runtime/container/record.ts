@@ -5,6 +5,7 @@ import type {
   ContainerSchema,
 } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { AllowedPath } from "../allowlist.ts";
 import { DEFAULT_RUNTIME, type ResolvedRuntime } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
@@ -57,6 +58,17 @@ export interface EngineRecord {
   hasUserNamespace: boolean;
   /** Security option that requires a user namespace, such as `capability SYS_ADMIN`, for error messages. Null if there is none. */
   userNamespaceNeed: string | null;
+  pendingTargets?: PendingTargets;
+}
+
+/** The mounts whose host sources were changed while the container was running. */
+interface PendingTargets {
+  /** The running process, which still has the old sources mounted. */
+  pid: number;
+  /** The container paths of these mounts. */
+  targets: string[];
+  /** All host paths that the process has mounted. Release 0.5.0 did not store them. */
+  hostPaths?: AllowedPath[];
 }
 
 /** The options of a container that are stored for use at restarts. */
@@ -172,6 +184,7 @@ export function decodeRecord(container: Container): EngineRecord | undefined {
     healthcheck: read("healthcheck", null),
     hasUserNamespace: read("hasUserNamespace", true),
     userNamespaceNeed: read("userNamespaceNeed", null),
+    pendingTargets: read("pendingTargets", undefined),
   };
 }
 
@@ -184,6 +197,8 @@ export function containerInfo(options: {
 }): ContainerInfo {
   const { container, record, task, logPath } = options;
   const status = task === undefined ? "no-task" : STATUS[task.status];
+  const pending = task?.pid === record.pendingTargets?.pid ? record.pendingTargets : undefined;
+  const hostPaths = [...hostPathsOf(record.options), ...pending?.hostPaths ?? []];
   return {
     id: container.id,
     image: container.image,
@@ -208,7 +223,14 @@ export function containerInfo(options: {
     logPath,
     ...(record.options.logLimits && { logLimits: record.options.logLimits }),
     ...(record.options.discardsOutput && { discardsOutput: true }),
+    ...(hostPaths.length > 0 && { hostPaths }),
   };
+}
+
+/** Returns the sources of a container's bind mounts, with the access that they need. */
+export function hostPathsOf({ mounts = [] }: Pick<ContainerSpec, "mounts">): AllowedPath[] {
+  return mounts.filter((mount) => mount.type === "bind")
+    .map(({ source, isReadOnly }) => ({ path: source, access: isReadOnly ? "ro" : "rw" }));
 }
 
 /** Decodes the JSON of an `Any` created by `anyJson`. */

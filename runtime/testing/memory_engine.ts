@@ -1,3 +1,4 @@
+import { hostPathsOf } from "../container/record.ts";
 import {
   type AttachOptions,
   type ContainerEngine,
@@ -5,6 +6,7 @@ import {
   type ContainerInfo,
   type ContainerLog,
   type ContainerMetrics,
+  type ContainerMount,
   type ContainerSpec,
   type CreateOptions,
   type ExecOptions,
@@ -170,6 +172,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       if (declared.length > 0) await options.mountDeclared?.(declared);
       await this.#checkShares(spec, options);
       await this.#steps("create", spec.id, options);
+      const hostPaths = hostPathsOf(spec);
       const info: ContainerInfo = {
         id: spec.id,
         image: spec.image,
@@ -187,6 +190,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         ...(this.exposedPorts.has(spec.image) && { exposedPort: this.exposedPorts.get(spec.image) }),
         ...(this.healthchecks.has(spec.image) && { healthcheck: this.healthchecks.get(spec.image) }),
         logPath: `/memory/${spec.id}.log`,
+        ...(hostPaths.length > 0 && { hostPaths }),
       };
       this.#entries.set(spec.id, { spec, info, log: new MemoryLog(), startedAtMs: this.#nowMs() });
       return copy(info);
@@ -345,8 +349,16 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     else info.networkRules = rules;
   }
 
-  changeSources(id: string, { labels }: { labels: Record<string, string> }): Promise<void> {
-    return this.setLabels(id, labels);
+  async changeSources(
+    id: string,
+    { mounts, labels }: { mounts: readonly ContainerMount[]; labels: Record<string, string> },
+  ): Promise<void> {
+    await this.setLabels(id, labels);
+    const { spec, info } = this.#entry("label", id);
+    const changed = spec.mounts?.map((mount) =>
+      mounts.find(({ target }) => target === mount.target) ?? mount
+    );
+    info.hostPaths = hostPathsOf({ mounts: changed });
   }
 
   async setLabels(id: string, labels: Record<string, string>): Promise<void> {

@@ -152,6 +152,79 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     assert.deepEqual([await granted(), await granted(n2)], [[], ["app:other:host-pid"]]);
   });
 
+  const paths = async () => (await granted()).map((entry) => entry.replace(/^app:files:/, ""));
+  const filesWith = (web: string[], report = ["~/reports:/out"]) => {
+    const volumes = (list: string[]) => list.map((each) => each.replace("~", dir));
+    return project("files", {
+      web: { volumes: volumes(web) },
+      db: { volumes: volumes(["~/db:/db"]) },
+      report: { volumes: volumes(report), profiles: ["tools"] },
+    });
+  };
+  const files = filesWith(["~/media:/media", "~/old:/old", "~/manual:/manual"]);
+
+  await step("root's up withdraws and narrows the paths that deploys have allowed", async () => {
+    await cli("node allow app:files:~/manual:suid app:files:~/spare");
+    await cli(`up ${files} --yes`);
+    write(`${dir}/media/films/list`, "");
+    filesWith(["~/media/films:/media:ro"]);
+    assert.match(await cli(`up ${files} --yes`), /^Withdrew .*: ~\/media:suid ~\/old:suid$/m);
+    const reduced = ["~/db:suid", "~/manual:suid", "~/media/films:ro", "~/spare"];
+    assert.deepEqual(await paths(), reduced);
+    assert.match(await cli("rollback files", { code: 2 }), /^! is granted ~\/old:suid \(services.web\)/m);
+    assert.deepEqual(await paths(), reduced);
+    await cli("rollback files --yes");
+    assert.deepEqual(await paths(), ["~/db:suid", "~/manual:suid", "~/media:suid", "~/old:suid", "~/spare"]);
+    await cli("node disallow --yes app:files:~/manual app:files:~/spare");
+  });
+
+  await step("services that an up leaves out keep their paths", async () => {
+    filesWith(["~/old:/old"]);
+    await cli(`${files} down`);
+    await cli(`up ${files} --yes web`);
+    assert.deepEqual(await paths(), ["~/db:suid", "~/old:suid"]);
+    // The first job deploys its service, and must not lose the path of its flag meanwhile.
+    await cli(`${files} run --yes --rm -v ~/typed:/typed report`);
+    filesWith(["~/old:/old"], ["~/reports-2:/out"]);
+    await cli(`${files} run --yes --rm report`);
+    await cli(`${files} down`);
+    await cli(`up ${files} --yes`);
+    assert.deepEqual(await paths(), ["~/db:suid", "~/old:suid", "~/reports-2:suid"]);
+  });
+
+  await step("a running job keeps its path, and fails when root withdraws that", async () => {
+    const id = (await cli(`${files} run --yes -d -v ~/typed:/typed report`)).match(/^[0-9a-f-]{12,}$/m)![0];
+    await cli(`up ${files} --yes`);
+    assert.match(await cli("node disallow --yes app:files:~/typed"), /^Stopped /m);
+    const job = (await n1.engine.list()).find((container) => container.id.startsWith(id));
+    assert.ok(job !== undefined && job.status !== "running");
+    assert.match(await cli(`inspect ${id}`), /root has withdrawn ~\/typed/);
+  });
+
+  await step("a path that 0.5.0 has allowed for a deploy is withdrawn too", async () => {
+    Deno.removeSync(`${n1.dataDir}/deployed-paths`, { recursive: true });
+    await new Allowlist(n1).add([`app:files:${dir}/spare`]);
+    filesWith([]);
+    await cli(`up ${files} --yes`);
+    assert.deepEqual(await paths(), ["~/db:suid", "~/reports-2:suid", "~/spare"]);
+    await cli("remove --purge --yes files");
+  });
+
+  await step("node disallow judges by the target that a link had at the start", async () => {
+    for (const name of ["first", "second"]) write(`${dir}/${name}/file`, "");
+    Deno.symlinkSync(`${dir}/first`, `${dir}/link`);
+    await cli("node allow ~/first ~/second");
+    const mounts = [{ type: "bind", source: `${dir}/link`, target: "/data" }];
+    const { id } = await clientOf(n1, ClusterService).spawn({ imageRef: "web:1", node: "n1", mounts });
+    const { pid } = await n1.engine.get(id);
+    Deno.removeSync(`${dir}/link`);
+    Deno.symlinkSync(`${dir}/second`, `${dir}/link`);
+    await cli("node disallow ~/second");
+    assert.equal((await n1.engine.get(id)).pid, pid);
+    assert.match(await cli("node disallow --yes ~/first"), /^\S+ +n1 +~\/first$/m);
+    assert.notEqual((await n1.engine.get(id)).pid, pid);
+  });
+
   await step("the question covers a read-only mount of /, but not a writable one", async () => {
     const exporter = (mount: string) =>
       project("metrics", { exporter: { volumes: [mount, "./data:/data"] } });

@@ -1,9 +1,17 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppFolders, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type GrantUser, NodeGrantService } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
-import { isClusterGrant, splitEntry } from "../../../runtime/allowlist.ts";
+import {
+  type AllowedPath,
+  allowedPath,
+  isClusterGrant,
+  pathEntry,
+  splitEntry,
+  subjectOf,
+} from "../../../runtime/allowlist.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
@@ -15,8 +23,10 @@ import { changesTemplate } from "../../scheduling/apps/core/releases.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import { namedNode } from "../../spec/directories.ts";
 import { clusterGrants, type Grant, groupGrants } from "../../spec/grants.ts";
+import { isOfProject, projectMounts } from "../../spec/home/project_home.ts";
 import { nodeGrants } from "../../spec/host/host_privileges.ts";
 import type { LocalGrants } from "./local_grants.ts";
+import { neededPaths } from "./path_grants.ts";
 
 /** Time in which a node must list or withdraw its grants, in milliseconds. */
 const ANSWER_MS = 10_000;
@@ -58,11 +68,14 @@ export class ApplicationGrants {
 
   /** Withdraws all grants of an application. The caller must hold the application's lock. */
   withdrawAll(application: string, call: Call): Promise<Withdrawal> {
-    return this.#withdraw(application, { ...call, needed: [], isPurge: true });
+    return this.#withdraw(application, { ...call, needed: [], otherServices: [], isPurge: true });
   }
 
   /** Implements `GrantService.WithdrawUnused`. */
-  async withdrawUnused(application: string, call: Call): Promise<Withdrawal> {
+  async withdrawUnused(
+    application: string,
+    { otherServices, ...call }: Call & { otherServices: string[] },
+  ): Promise<Withdrawal> {
     const { store, core, locks, nodeId } = this.#options;
     const action = `withdraw the unused grants of "${application.slice(0, 64)}"`;
     checkAppName(application, action);
@@ -74,11 +87,20 @@ export class ApplicationGrants {
       );
       // The desired revision counts even if its rollout has failed, because some of its replicas may run.
       const requests = [...templatesOf([...store.releases(application), ...revision.services]), ...jobs];
-      const needed = [...new Set(requests.flatMap((each) => [...nodeGrants(each), ...clusterGrants(each)]))];
-      const { grants, problems } = await this.#withdraw(application, { ...call, needed, isPurge: false });
+      const directories = store.folders(application);
+      const ofNodes = (
+        each: VmSpawnRequest,
+      ) => [...nodeGrants(each), ...neededPaths(each, directories).map(pathEntry)];
+      const needed = [...new Set(requests.flatMap((each) => [...ofNodes(each), ...clusterGrants(each)]))];
+      const { grants, problems } = await this.#withdraw(application, {
+        ...call,
+        needed,
+        otherServices,
+        isPurge: false,
+      });
       // Name an unreachable node only if an earlier revision needed more, and not after every deployment.
       const earlier = store.revisions(application).flatMap(({ value }) => templatesOf(value.services));
-      const neededMore = earlier.flatMap(nodeGrants).some((grant) => !needed.includes(grant));
+      const neededMore = earlier.flatMap(ofNodes).some((grant) => !needed.includes(grant));
       return { grants, problems: neededMore ? problems : [] };
     } finally {
       await lock.release(nodeId);
@@ -111,24 +133,33 @@ export class ApplicationGrants {
   }
 
   /** Implements `GrantService.PlanRollback`. Throws the errors of {@linkcode rollbackTarget}. */
-  planRollback(name: string, number: number): { revision: bigint; missing: Grant[] } {
+  async planRollback(name: string, number: number): Promise<{ revision: bigint; missing: Grant[] }> {
     const { store, core, local, nodeId, nodeName } = this.#options;
     const action = `roll back "${name.slice(0, 64)}"`;
     const current = required(currentOf(name, { store, core, action }), name);
     const target = rollbackTarget(current, { store, name, number, action });
     const changed = target.services.filter((each) => changesTemplate(each, baseOf(current)!.services));
+    const ofNode = new Map<VmSpawnRequest, string[]>();
+    for (const { service } of changed) {
+      const template = service!.template!;
+      if (![undefined, nodeName, nodeId].includes(namedNode(template))) continue;
+      const paths = restoredPaths(service!, store.folders(name));
+      ofNode.set(template, await local.missing(name, { grants: nodeGrants(template), paths }));
+    }
     const missing = groupGrants(changed.map(({ service }) => service!), (template) => [
-      ...[undefined, nodeName, nodeId].includes(namedNode(template))
-        ? local.missing(nodeGrants(template), name)
-        : [],
+      ...ofNode.get(template) ?? [],
       ...clusterGrants(template).filter((grant) => !store.isGranted(name, grant)),
     ]);
-    return { revision: target.number, missing };
+    return { revision: target.number, missing: missing.filter((grant) => !isCoveredBy(missing, grant)) };
   }
 
   async #withdraw(
     application: string,
-    { needed, isPurge, by, signal }: Call & { needed: string[]; isPurge: boolean },
+    { needed, otherServices, isPurge, by, signal }: Call & {
+      needed: string[];
+      otherServices: string[];
+      isPurge: boolean;
+    },
   ): Promise<Withdrawal> {
     const { store, local, network } = this.#options;
     const stored = store.folders(application);
@@ -137,7 +168,7 @@ export class ApplicationGrants {
       (grant) => needed.includes(grant) ? "kept" : "gone",
     );
     if (gone.length > 0) await store.putDirectories(application, { ...stored, grants: kept });
-    const request = { application, needed, isPurge };
+    const request = { application, needed, otherServices, isPurge };
     const callOptions = { signal, timeoutMs: ANSWER_MS, headers: onBehalfOf(by) };
     const { answers, failures } = await askNodes(
       this.#members(),
@@ -183,6 +214,27 @@ async function askNodes<T>(
 function failureText(error: unknown): string {
   const isOld = error instanceof RuntimeError && ConnectError.from(error.cause).code === Code.Unimplemented;
   return isOld ? "it runs an earlier version, so upgrade it" : reasonOf(error);
+}
+
+/**
+ * Returns the host paths that a service of an earlier revision would mount after a rollback. Every revision
+ * mounts volumes in place of the managed directories, and no rollback takes a mount out of the project.
+ */
+function restoredPaths({ name, template }: Service, directories: AppFolders): AllowedPath[] {
+  const inProject = projectMounts(directories).filter(({ service }) => service === name).map(({ mount }) =>
+    mount!.target
+  );
+  const mounts = template!.mounts.filter((mount) =>
+    !inProject.includes(mount.target) || isOfProject(mount, directories)
+  );
+  return neededPaths({ ...template!, mounts })
+    .filter(({ path }) => !directories.volumes.some((managed) => isWithin(path, managed.path)));
+}
+
+/** Whether a grant is a read-only path that another of the grants makes writable. */
+function isCoveredBy(grants: readonly Grant[], { name }: Grant): boolean {
+  return allowedPath(name)?.access === "ro" &&
+    grants.some((other) => other.name !== name && subjectOf(other.name) === subjectOf(name));
 }
 
 function templatesOf(releases: readonly ServiceRelease[]): VmSpawnRequest[] {

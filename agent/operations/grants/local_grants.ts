@@ -5,28 +5,33 @@ import {
   type WithdrawNodeGrantsRequest,
 } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
 import {
+  type AllowedPath,
   allowedPath,
   type Allowlist,
   entryFor,
   isClusterGrant,
+  pathEntry,
   pathsFor,
   refusedBy,
   splitEntry,
 } from "../../../runtime/allowlist.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { missingEntries } from "../../../runtime/volumes/node_paths.ts";
+import { allowedDirectory, missingEntries } from "../../../runtime/volumes/node_paths.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { type AppStore, DIRECTORIES } from "../../scheduling/apps/app_store.ts";
+import { checkAppName } from "../../scheduling/apps/check_application.ts";
 import { clusterGrants } from "../../spec/grants.ts";
 import { nodeGrants } from "../../spec/host/host_privileges.ts";
 import { listedName, owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { neededPaths, PathGrants } from "./path_grants.ts";
 
 export interface LocalGrantsOptions {
   nodeName: string;
-  allowlist: Pick<Allowlist, "list" | "remove" | "refused">;
-  manager: Pick<WorkloadManager, "list" | "interrupt" | "stop">;
+  dataDir: string;
+  allowlist: Pick<Allowlist, "list" | "paths" | "add" | "remove" | "refused">;
+  manager: Pick<WorkloadManager, "list" | "interrupt" | "fail">;
   store: Pick<AppStore, "isGranted">;
   recordSync: Pick<RecordSync, "catchUp">;
 }
@@ -45,23 +50,40 @@ export class LocalGrants {
     this.#options = options;
   }
 
-  /** Returns those of the `wanted` devices and privileges that this node does not allow the application. */
-  missing(wanted: readonly string[], application: string): string[] {
-    return this.#options.allowlist.refused(wanted, application);
+  /**
+   * Returns the entries that the application lacks on this node for these devices and privileges (`grants`),
+   * and for those of the `paths` that it has had before.
+   */
+  async missing(
+    application: string,
+    { grants, paths }: { grants: readonly string[]; paths: readonly AllowedPath[] },
+  ): Promise<string[]> {
+    return [
+      ...this.#options.allowlist.refused(grants, application),
+      ...await new PathGrants(application, this.#options).withdrawnFrom(paths),
+    ];
   }
 
   /** Implements `NodeGrantService.Withdraw`. */
   async withdraw(
-    { application, needed, isPurge }: Omit<WithdrawNodeGrantsRequest, "$typeName">,
+    { application, needed, otherServices, isPurge }: Omit<WithdrawNodeGrantsRequest, "$typeName">,
   ): Promise<{ grants: string[] }> {
+    checkAppName(application, "withdraw the grants of an application");
     const { allowlist } = this.#options;
+    const paths = new PathGrants(application, this.#options);
+    if (isPurge) await paths.forget();
     const isKept = (entry: string) =>
       allowedPath(splitEntry(entry).what) !== undefined ||
       refusedBy([entry], { wanted: needed, application }).length < needed.length;
     const gone = allowlist.list().stored
       .filter((entry) => splitEntry(entry).application === application && (isPurge || !isKept(entry)));
     if (gone.length > 0) await allowlist.remove(gone);
-    return { grants: gone.map((entry) => splitEntry(entry).what) };
+    const needs = needed.flatMap((entry) => allowedPath(entry) ?? []);
+    const gonePaths = await paths.withdrawUnused(
+      [...needs, ...this.#pathsInUse(application, needs)],
+      otherServices,
+    );
+    return { grants: [...gone.map((entry) => splitEntry(entry).what), ...gonePaths] };
   }
 
   /** Lists the workloads that need these entries, whether or not the entries have been withdrawn already. */
@@ -76,8 +98,8 @@ export class LocalGrants {
   }
 
   /**
-   * Stops the workloads that need these withdrawn entries. They try to start again, which fails until they
-   * have their grants. Throws `unavailable` if this node still knows one of the cluster-wide grants.
+   * Stops the workloads that need these withdrawn entries. A job fails, and keeps its files. Other workloads
+   * try to start again, which fails until they have their grants. Throws `unavailable` if this node still knows one of the cluster-wide grants.
    */
   async stopUsers(entries: readonly string[]): Promise<GrantUsers> {
     const { store } = this.#options;
@@ -99,9 +121,24 @@ export class LocalGrants {
 
   async #stop({ workload: { id, spec }, grants }: User): Promise<void> {
     const { manager } = this.#options;
-    if (spec.job !== undefined) return await manager.stop(id);
     const reason = `root has withdrawn ${grants.join(" ")}`;
+    if (spec.job !== undefined) return await manager.fail(id, { reason, graceMs: spec.stopGraceMs });
     await manager.interrupt(id, { reason, graceMs: spec.stopGraceMs, wakes: true });
+  }
+
+  /**
+   * Returns the host paths that the containers of the application's running jobs have, and those of the
+   * replicas that mount nothing but `needs`. Such a replica keeps the former target of a changed symbolic link.
+   */
+  #pathsInUse(application: string, needs: readonly AllowedPath[]): AllowedPath[] {
+    return this.#options.manager.list().flatMap(({ spec, record, phase, container }) => {
+      if (owningApplication(spec) !== application || phase === "stopping") return [];
+      const requested = neededPaths(record.request);
+      const isWanted = spec.job === undefined
+        ? requested.every((each) => needs.some((need) => pathEntry(need) === pathEntry(each)))
+        : record.outcome === undefined;
+      return isWanted ? [...requested, ...container?.hostPaths ?? []] : [];
+    });
   }
 
   async #usersOf(entries: readonly string[]): Promise<User[]> {
@@ -133,11 +170,18 @@ export class LocalGrants {
 }
 
 /** Returns the devices, privileges and host paths that a workload needs, and that `entries` do not allow. */
-async function lackedBy({ spec, record }: Workload, entries: readonly string[]): Promise<string[]> {
+async function lackedBy(
+  { spec, record, container }: Workload,
+  entries: readonly string[],
+): Promise<string[]> {
   const application = owningApplication(spec);
   const lacked = refusedBy(entries, { wanted: nodeGrants(record.request), application });
   const allowed = pathsFor(application, entries);
-  for (const mount of spec.mounts.filter((each) => each.type === "bind")) {
+  // A container has the paths to which the symbolic links led at its creation, wherever they lead now.
+  lacked.push(
+    ...(container?.hostPaths ?? []).filter((path) => !allowedDirectory(path, allowed)).map(pathEntry),
+  );
+  for (const mount of container === undefined ? spec.mounts.filter((each) => each.type === "bind") : []) {
     // A path that the agent cannot follow is not allowed either.
     lacked.push(...await missingEntries([mount], allowed).catch(() => [mount.source]));
   }

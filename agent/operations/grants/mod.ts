@@ -1,6 +1,7 @@
 /**
  * Ends grants (see agent/spec/grants.ts), for `remove --purge`, root's `up` and `node disallow`.
- * application_grants.ts works on the cluster, and calls local_grants.ts on each node.
+ * application_grants.ts works on the cluster, and calls local_grants.ts on each node, which leaves host
+ * paths to path_grants.ts.
  */
 
 import { GrantService, NodeGrantService } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
@@ -23,7 +24,8 @@ export function openGrants(
     grants,
     clientApis: [clientApi(GrantService, {
       methods: {
-        withdrawUnused: ({ application }, context) => grants.withdrawUnused(application, ofRoot(context)),
+        withdrawUnused: ({ application, otherServices }, context) =>
+          grants.withdrawUnused(application, { ...ofRoot(context), otherServices }),
         listUsers: ({ entries }, context) => grants.users(entries, { ...ofRoot(context), stops: false }),
         stopUsers: ({ entries }, context) => grants.users(entries, { ...ofRoot(context), stops: true }),
         planRollback({ application, revision }, context) {

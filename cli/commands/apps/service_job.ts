@@ -30,10 +30,11 @@ import { confirmOlderJob } from "./mounts/home_questions.ts";
 import { dropUnsupportedFields, knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
+import type { PathRow } from "./mounts/decide.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
 import { nodePathOf } from "./mounts/path_access.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
-import { allowPaths, createPaths } from "./mounts/bind_mounts.ts";
+import { allowPaths, createPaths, recordDeclaredPaths } from "./mounts/bind_mounts.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { build, validate } from "./images/prepare.ts";
 import { withChangeConsent } from "./rollout/change_consent.ts";
@@ -107,6 +108,8 @@ export async function startServiceJob(
   }
   await createPaths(mounts.missing, mounting);
   await recordWritablePaths(mounting);
+  const typed = typedRows(mounts, { name, flags });
+  await recordDeclaredPaths(mounts.rows.filter((row) => !typed.includes(row)), mounting);
   using interrupt = untilInterrupted(io);
   await prepareJob(mounts, { ...mounting, interrupt });
   const [service] = selectServices(application, [name]);
@@ -177,6 +180,15 @@ function withJob(
   return { ...project, application, localMounts };
 }
 
+/** Returns the paths that only the flags of the job of the service `name` mount. */
+function typedRows({ rows }: MountPlan, { name, flags }: { name: string; flags: SpawnMessage }): PathRow[] {
+  return rows.filter((row) =>
+    row.mounts.every(({ service, target }) =>
+      service === name && flags.mounts?.some((each) => each.target === target)
+    )
+  );
+}
+
 /**
  * Asks for consent to the job's external accesses. Paths given in flags need none, because the user chose
  * them, unless a symbolic link redirects them.
@@ -186,11 +198,7 @@ async function askForJob(
   { flags, ...job }: Mounting & { flags: SpawnMessage },
 ): Promise<void> {
   const { project, services: [name] } = job;
-  const typed = mounts.rows.filter((row) =>
-    row.mounts.every(({ service, target }) =>
-      service === name && flags.mounts?.some((each) => each.target === target)
-    )
-  );
+  const typed = typedRows(mounts, { name, flags });
   const reaches = project.reaches.filter((reach) =>
     reach.targets !== undefined || !typed.some(({ path }) => path === nodePathOf(reach))
   );
@@ -227,9 +235,11 @@ async function provide(
     !present.some((other) => other.name === each && (each === name || other.replicas > 0))
   );
   // Load the code for deployments only if it is needed. Usually, all services are running already.
-  const code = missing.length === 0
-    ? exitCode.ok
-    : await (await import("./up.ts")).up(missing, { ...options, loaded: { project, services: missing } }, io);
+  const code = missing.length === 0 ? exitCode.ok : await (await import("./up.ts")).up(missing, {
+    ...options,
+    isForJob: true,
+    loaded: { project, services: missing },
+  }, io);
   const services = present.filter(({ name, ready, replicas }) =>
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);

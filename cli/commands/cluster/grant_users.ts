@@ -36,7 +36,7 @@ export async function confirmStop(entries: string[], { options, io }: Command): 
   if (found.users.length === 0) return true;
   const rows = found.users.map(({ workload, node, grants }) => [workload, node, grants.join(" ")]);
   await io.err(
-    `These workloads are stopped until they are allowed again:\n${
+    `These workloads are stopped. Jobs fail, and the others start again once they are allowed:\n${
       formatTable(["WORKLOAD", "NODE", "NEEDS"], rows)
     }`,
   );

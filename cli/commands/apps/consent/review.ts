@@ -244,9 +244,8 @@ const ACCESS_DESCRIPTIONS: Readonly<Record<ExternalAccess["kind"], string>> = {
   grant: "is granted",
 };
 
-/** What each kind of grant gives. The key is the part of the grant's name before the first colon. */
+/** What each kind of grant gives. The key is the part of the grant's name before the first colon. Devices and host paths need no explanation. */
 const GRANT_EFFECTS: Readonly<Record<string, string>> = {
-  "device": "on this node",
   "host-network": "on this node: all of the node's network interfaces and local ports",
   "host-pid": "on this node: access to the node's processes",
   "privileged": "on this node: as much control as root has",
@@ -264,7 +263,7 @@ export function accessesText(reaches: readonly PlannedAccess[]): string {
     const users = usedBy.length === 0
       ? ""
       : ` (${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"})`;
-    const effect = kind === "grant" ? ` ${GRANT_EFFECTS[reach.name.split(":")[0]]}` : "";
+    const effect = kind === "grant" ? ` ${GRANT_EFFECTS[reach.name.split(":")[0]] ?? "on this node"}` : "";
     return `${isNew ? "!" : "="} ${ACCESS_DESCRIPTIONS[kind]} ${
       printable(shownName(reach), Infinity)
     }${users}${effect}\n`;

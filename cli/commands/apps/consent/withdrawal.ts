@@ -7,7 +7,8 @@ import type { Api } from "../../../client/mod.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { isRootOnNode } from "../deployment/root.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { isRootOnNode, rootAccess } from "../deployment/root.ts";
 import { giveGrants, grantAccess } from "./grants.ts";
 import { grantConsent } from "./mod.ts";
 import { accessesText } from "./review.ts";
@@ -23,16 +24,21 @@ interface Command {
  * Withdraws the grants that no deployed service of an application needs, if root runs the command on a node.
  * Prints a warning for what may remain.
  */
-export async function withdrawUnusedGrants(
-  application: string,
-  command: Pick<Command, "api" | "io"> & { options: ClientOptions },
+export async function withdrawUnusedGrants(application: string, deployment: Deployment): Promise<void> {
+  const { project, services, options } = deployment;
+  if (!isRootOnNode(deployment) || options.isForJob) return;
+  const unchosen = project.application.services.map(({ name }) => name)
+    .filter((name) => services.length > 0 && !services.includes(name));
+  await withdraw({ application, otherServices: [...unchosen, ...project.inactiveServices] }, deployment);
+}
+
+async function withdraw(
+  request: { application: string; otherServices: string[] },
+  { api, io }: Pick<Command, "api" | "io">,
 ): Promise<void> {
-  const { api, io } = command;
-  if (!isRootOnNode(command)) return;
+  const { application } = request;
   try {
-    const { grants, problems } = await api.client(GrantService).withdrawUnused({ application }, {
-      timeoutMs: 0,
-    });
+    const { grants, problems } = await api.client(GrantService).withdrawUnused(request, { timeoutMs: 0 });
     await io.err(formatLines([
       ...grants.length > 0
         ? [`Withdrew the grants that "${application}" does not need: ${grants.join(" ")}`]
@@ -61,11 +67,15 @@ export async function withRollbackGrants(
   const accesses = accessesText(plan.missing.map((grant) => ({ ...grantAccess(grant), isNew: true })));
   const text = `In revision ${plan.revision}, the application "${application}":\n${accesses}`;
   await grantConsent([], { ...command, paragraphs: [{ text, needsConsent: true }] });
-  await giveGrants(plan.missing, { ...command, project: { application: { name: application } } });
+  const asRoot = { ...command, project: { application: { name: application } } };
+  // A rollback reads no Compose file, so any service that gets no grant here may be in an inactive profile.
+  const otherServices = rootAccess(asRoot)!.declaredPaths.list().map(({ service }) => service)
+    .filter((service) => !plan.missing.some(({ services }) => services.includes(service)));
+  await giveGrants(plan.missing, asRoot);
   try {
     return await rollBack(plan.revision);
   } finally {
-    await withdrawUnusedGrants(application, command);
+    await withdraw({ application, otherServices }, command);
   }
 }
 

@@ -61,6 +61,11 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
    * services although they have writable bind mounts.
    */
   trustTokens?: boolean;
+  /**
+   * Set if `run SERVICE` deploys what its job depends on. That withdraws no grants, because the job has not
+   * started yet. No flag sets this field.
+   */
+  isForJob?: true;
   mountData?: MountData[];
   excludeFolder?: string[];
   includeFolder?: string[];

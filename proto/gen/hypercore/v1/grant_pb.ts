@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/grant.proto.
  */
 export const file_hypercore_v1_grant: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvZ3JhbnQucHJvdG8SDGh5cGVyY29yZS52MSIsChVXaXRoZHJhd1VudXNlZFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiUgoZV2l0aGRyYXdOb2RlR3JhbnRzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIOCgZuZWVkZWQYAiADKAkSEAoIaXNfcHVyZ2UYAyABKAgiMwoPV2l0aGRyYXduR3JhbnRzEg4KBmdyYW50cxgBIAMoCRIQCghwcm9ibGVtcxgCIAMoCSIfCgxHcmFudEVudHJpZXMSDwoHZW50cmllcxgBIAMoCSJGCgpHcmFudFVzZXJzEiYKBXVzZXJzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkdyYW50VXNlchIQCghwcm9ibGVtcxgCIAMoCSI7CglHcmFudFVzZXISEAoId29ya2xvYWQYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZncmFudHMYAyADKAkiPAoTUGxhblJvbGxiYWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBCJVChRQbGFuUm9sbGJhY2tSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIrCgdtaXNzaW5nGAIgAygLMhouaHlwZXJjb3JlLnYxLk1pc3NpbmdHcmFudCIuCgxNaXNzaW5nR3JhbnQSDAoEbmFtZRgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCTLBAgoMR3JhbnRTZXJ2aWNlElQKDldpdGhkcmF3VW51c2VkEiMuaHlwZXJjb3JlLnYxLldpdGhkcmF3VW51c2VkUmVxdWVzdBodLmh5cGVyY29yZS52MS5XaXRoZHJhd25HcmFudHMSQQoJTGlzdFVzZXJzEhouaHlwZXJjb3JlLnYxLkdyYW50RW50cmllcxoYLmh5cGVyY29yZS52MS5HcmFudFVzZXJzEkEKCVN0b3BVc2VycxIaLmh5cGVyY29yZS52MS5HcmFudEVudHJpZXMaGC5oeXBlcmNvcmUudjEuR3JhbnRVc2VycxJVCgxQbGFuUm9sbGJhY2sSIS5oeXBlcmNvcmUudjEuUGxhblJvbGxiYWNrUmVxdWVzdBoiLmh5cGVyY29yZS52MS5QbGFuUm9sbGJhY2tSZXNwb25zZTLsAQoQTm9kZUdyYW50U2VydmljZRJSCghXaXRoZHJhdxInLmh5cGVyY29yZS52MS5XaXRoZHJhd05vZGVHcmFudHNSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLldpdGhkcmF3bkdyYW50cxJBCglMaXN0VXNlcnMSGi5oeXBlcmNvcmUudjEuR3JhbnRFbnRyaWVzGhguaHlwZXJjb3JlLnYxLkdyYW50VXNlcnMSQQoJU3RvcFVzZXJzEhouaHlwZXJjb3JlLnYxLkdyYW50RW50cmllcxoYLmh5cGVyY29yZS52MS5HcmFudFVzZXJzYgZwcm90bzM");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvZ3JhbnQucHJvdG8SDGh5cGVyY29yZS52MSJEChVXaXRoZHJhd1VudXNlZFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOb3RoZXJfc2VydmljZXMYAiADKAkiagoZV2l0aGRyYXdOb2RlR3JhbnRzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIOCgZuZWVkZWQYAiADKAkSEAoIaXNfcHVyZ2UYAyABKAgSFgoOb3RoZXJfc2VydmljZXMYBCADKAkiMwoPV2l0aGRyYXduR3JhbnRzEg4KBmdyYW50cxgBIAMoCRIQCghwcm9ibGVtcxgCIAMoCSIfCgxHcmFudEVudHJpZXMSDwoHZW50cmllcxgBIAMoCSJGCgpHcmFudFVzZXJzEiYKBXVzZXJzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkdyYW50VXNlchIQCghwcm9ibGVtcxgCIAMoCSI7CglHcmFudFVzZXISEAoId29ya2xvYWQYASABKAkSDAoEbm9kZRgCIAEoCRIOCgZncmFudHMYAyADKAkiPAoTUGxhblJvbGxiYWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBCJVChRQbGFuUm9sbGJhY2tSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIrCgdtaXNzaW5nGAIgAygLMhouaHlwZXJjb3JlLnYxLk1pc3NpbmdHcmFudCIuCgxNaXNzaW5nR3JhbnQSDAoEbmFtZRgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCTLBAgoMR3JhbnRTZXJ2aWNlElQKDldpdGhkcmF3VW51c2VkEiMuaHlwZXJjb3JlLnYxLldpdGhkcmF3VW51c2VkUmVxdWVzdBodLmh5cGVyY29yZS52MS5XaXRoZHJhd25HcmFudHMSQQoJTGlzdFVzZXJzEhouaHlwZXJjb3JlLnYxLkdyYW50RW50cmllcxoYLmh5cGVyY29yZS52MS5HcmFudFVzZXJzEkEKCVN0b3BVc2VycxIaLmh5cGVyY29yZS52MS5HcmFudEVudHJpZXMaGC5oeXBlcmNvcmUudjEuR3JhbnRVc2VycxJVCgxQbGFuUm9sbGJhY2sSIS5oeXBlcmNvcmUudjEuUGxhblJvbGxiYWNrUmVxdWVzdBoiLmh5cGVyY29yZS52MS5QbGFuUm9sbGJhY2tSZXNwb25zZTLsAQoQTm9kZUdyYW50U2VydmljZRJSCghXaXRoZHJhdxInLmh5cGVyY29yZS52MS5XaXRoZHJhd05vZGVHcmFudHNSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLldpdGhkcmF3bkdyYW50cxJBCglMaXN0VXNlcnMSGi5oeXBlcmNvcmUudjEuR3JhbnRFbnRyaWVzGhguaHlwZXJjb3JlLnYxLkdyYW50VXNlcnMSQQoJU3RvcFVzZXJzEhouaHlwZXJjb3JlLnYxLkdyYW50RW50cmllcxoYLmh5cGVyY29yZS52MS5HcmFudFVzZXJzYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.WithdrawUnusedRequest
@@ -20,6 +20,14 @@ export type WithdrawUnusedRequest = Message<"hypercore.v1.WithdrawUnusedRequest"
    * @generated from field: string application = 1;
    */
   application: string;
+
+  /**
+   * The services that the command has not deployed, such as those of inactive profiles. They keep the host
+   * paths that they mounted when they were last deployed or run.
+   *
+   * @generated from field: repeated string other_services = 2;
+   */
+  otherServices: string[];
 };
 
 /**
@@ -39,18 +47,25 @@ export type WithdrawNodeGrantsRequest = Message<"hypercore.v1.WithdrawNodeGrants
   application: string;
 
   /**
-   * The devices and host privileges that stay, without "app:NAME:". Host paths stay too.
+   * The devices, host privileges and host paths that stay, without "app:NAME:".
    *
    * @generated from field: repeated string needed = 2;
    */
   needed: string[];
 
   /**
-   * Removes all of the application's entries instead, including host paths.
+   * Removes all of the application's entries instead.
    *
    * @generated from field: bool is_purge = 3;
    */
   isPurge: boolean;
+
+  /**
+   * See WithdrawUnusedRequest.other_services.
+   *
+   * @generated from field: repeated string other_services = 4;
+   */
+  otherServices: string[];
 };
 
 /**
@@ -239,8 +254,8 @@ export const MissingGrantSchema: GenMessage<MissingGrant> = /*@__PURE__*/
  */
 export const GrantService: GenService<{
   /**
-   * Withdraws the devices, host privileges, shares and Docker's socket that no deployed service or job of an
-   * application needs, on all nodes.
+   * Withdraws the grants that no deployed service or running job of an application needs, on all nodes. Host
+   * paths that root has allowed with `node allow` stay.
    *
    * @generated from rpc hypercore.v1.GrantService.WithdrawUnused
    */
@@ -260,8 +275,8 @@ export const GrantService: GenService<{
     output: typeof GrantUsersSchema;
   },
   /**
-   * Stops the workloads that need these grants, which must have been withdrawn. A job is removed. Any other
-   * workload is kept, and starts again once it has its grants.
+   * Stops the workloads that need these grants, which must have been withdrawn. A job fails. Any other
+   * workload starts again once it has its grants.
    *
    * @generated from rpc hypercore.v1.GrantService.StopUsers
    */
