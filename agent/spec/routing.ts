@@ -57,6 +57,7 @@ export function isPrivatePort(
 
 /** Returns the container port behind a service's private host names, if it has any; see {@linkcode isPrivatePort}. */
 export function privateUrlPort(template: VmSpawnRequest): number | undefined {
+  if (template.routing?.hasHostPort) return undefined;
   const service = { ownPorts: template.ownPorts, domains: allDomainsOf(template) };
   return Object.entries(httpPortsOf(template)).find(([hostPort]) => isPrivatePort(Number(hostPort), service))
     ?.[1];

@@ -89,6 +89,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.HttpRouting": "The HTTP routes to a service on the host ports 80 and 443.",
   "cluster.services.api.HttpRouting.port": "Container port to which requests are forwarded.",
   "cluster.services.api.HttpRouting.routes": "The service's routes. If routes of several services match a request, the route with the longest path\nwins. This list is left out of the workload state that nodes gossip.",
+  "cluster.services.api.HttpRouting.has_host_port": "Whether the service explicitly publishes the host port 80 or 443, which makes its generated host names\npublic although it has no domain.",
   "cluster.services.api.HttpRoute": "What the proxy does with the requests for a path of a domain. The proxy checks the client's address, then\nthe password, and then applies redirects.",
   "cluster.services.api.HttpRoute.domain": "Domain to match. If empty, the route matches the host names that the cluster generates for the service\nbelow its base URL. Without such a route, the generated names are not served.",
   "cluster.services.api.HttpRoute.path": "Path to match; \"/\" by default.",

@@ -63,6 +63,8 @@ Deno.test("a bare port's URL is private on all nodes, and the commands say so", 
     await expect("public", ["shop", await deploy("shop", { ...bare, domains: ["shop.test"] })]);
     await deploy("own", { ports: { 81: 3000 }, ownPorts: [81] });
     await expect("public", ["own--web"], [81]);
+    await deploy("explicit", { routing: { port: 3000, routes: [{}], hasHostPort: true } });
+    await expect("public", ["explicit"]);
     await run("spawn web:1 --name single --ports 80:3000");
     await expect("public", ["single"], [80]);
     assert.doesNotMatch(await run("apps") + await run("check"), /private/);

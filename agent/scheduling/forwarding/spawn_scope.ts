@@ -78,7 +78,7 @@ export const SPAWN_FIELDS: FieldRules = [
     // networks.
     ...all("free", "sysctls hostname extraHosts aliases dnsSearch groupAdd"),
   }),
-  rules(api.HttpRoutingSchema, { port: "free", routes: "nested" }),
+  rules(api.HttpRoutingSchema, { port: "free", routes: "nested", hasHostPort: "free" }),
   rules(api.HttpRouteSchema, {
     domain: ({ domain }, scope) => scope.requireDomains({ domains: domain === "" ? [] : [domain] }),
     ...all("nested", "redirects excluded requestHeaders responseHeaders cors stickyCookie"),

@@ -159,8 +159,11 @@ function useRoutes(
       create(PublishedPortSchema, { hostPort, port: template.ports[hostPort], protocol: "tcp" }),
     );
   }
+  // A domain makes the service public anyway.
+  const hasHostPort = template.ownPorts.some((port) => URL_PORTS.includes(port)) &&
+    rules.every(({ domain }) => domain === "");
   Object.assign(template, { ports: {}, ownPorts: [], http2Ports: [], domains: [] });
-  template.routing = create(HttpRoutingSchema, { port, routes: rules.map(messageOf) });
+  template.routing = create(HttpRoutingSchema, { port, routes: rules.map(messageOf), hasHostPort });
 }
 
 function messageOf({ cors, ...rule }: PathRule): HttpRoute {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { ANN } from "../../../agent/proxy/testing/users.ts";
 import { MAX_ROUTE_ENTRIES, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "../../../agent/spec/limits.ts";
+import { privateUrlPort } from "../../../agent/spec/routing.ts";
 import { readServices } from "./testing.ts";
 
 const service = (extension: object, ports: unknown[] = ["3000"]) => ({ ports, "x-hypercore": extension });
@@ -124,4 +125,10 @@ Deno.test("a service with labels for Traefik or Caddy gets no URL and no route f
   assert.deepEqual([routes, templates.flatMap(({ domains }) => domains)], [[], ["b.test"]]);
   assert.match(notes, /services.traefik.ports: the service gets no URL/);
   assert.match(notes, /services.own.x-hypercore: labels for Traefik or Caddy do not protect/);
+});
+
+Deno.test("routes keep the URL of an explicit host port 80 public", async () => {
+  const routed = (port: string) => readServices({ web: service({ routes: [{ basic_auth: ANN }] }, [port]) });
+  assert.equal(privateUrlPort((await routed("3000")).templates[0]), 3000);
+  assert.equal(privateUrlPort((await routed("80:3000")).templates[0]), undefined);
 });

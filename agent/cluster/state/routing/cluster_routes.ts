@@ -21,7 +21,12 @@ import {
 import { hopPortOf, isForeign, TAG } from "../core/tags.ts";
 import type { OwnRoute } from "./route_set.ts";
 import type { SerfMember } from "../serf_member.ts";
-import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
+import {
+  type ApplicationRules,
+  protectionsVersion,
+  type StoredRules,
+  withStoredRoutes,
+} from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "agentlessProxy" | "routePlan">;
@@ -107,7 +112,7 @@ export class ClusterRoutes {
         return protections === undefined ? route : { ...route, protections };
       }),
       outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
-      services: services.map(withPrivacy),
+      services: services.map((service) => withPrivacy(service, stored)),
     };
   }
 
@@ -212,7 +217,8 @@ export class ClusterRoutes {
 }
 
 /** Marks a service's route if it serves a bare port; see {@linkcode isPrivatePort}. */
-function withPrivacy(service: Service): Service {
+function withPrivacy(service: Service, { revisions: [inForce = []] }: ApplicationRules): Service {
+  if (inForce.some(({ id, hasHostPort }) => id === service.id && hasHostPort)) return service;
   const { hostPort, ownsPort, domains = [] } = service;
   const isPrivate = isPrivatePort(hostPort, { ownPorts: ownsPort ? [hostPort] : [], domains });
   return isPrivate ? { ...service, isPrivate } : service;

@@ -18,6 +18,8 @@ export interface StoredService extends Pick<Service, "id" | "aliases" | "domains
   /** The HTTP proxy ports that the service shares with other services. */
   hostPorts: readonly number[];
   replicaIds: readonly string[];
+  /** See `HttpRouting.has_host_port`. */
+  hasHostPort?: boolean;
 }
 
 /**

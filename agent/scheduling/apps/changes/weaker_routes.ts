@@ -103,7 +103,7 @@ export function openedUrls(present: readonly Service[], restored: readonly Servi
 /** Whether an explicit host port leads from the internet to a container port. */
 function isPublic(template: VmSpawnRequest, port: number): boolean {
   const isProxied = Object.entries(httpPortsOf(template)).some(([hostPort, target]) =>
-    target === port && !isPrivatePort(Number(hostPort), template)
+    target === port && (template.routing?.hasHostPort || !isPrivatePort(Number(hostPort), template))
   );
   return isProxied ||
     template.publish.some(({ protocol, hostAddress, port: first, count }) =>

@@ -117,6 +117,7 @@ Deno.test("a rollback that opens a private URL to the internet is named", () => 
     [bare, { ...bare, domains: ["a.test"] }, 1],
     [bare, { routing: { port: 3000, routes: [{ domain: "a.test" }] } }, 1],
     [bare, { ports: { 80: 3000 }, ownPorts: [80] }, 1],
+    [bare, { routing: { port: 3000, routes: [{}], hasHostPort: true } }, 1],
     [bare, published(""), 1],
     [bare, published("127.0.0.1"), 0],
     [bare, published("", 22), 0],

@@ -44,6 +44,7 @@ export function applicationRules(
           rules: sharedRulesOf(template!),
           hostPorts: sharedPortsOf(template!),
           replicaIds,
+          ...template!.routing?.hasHostPort && { hasHostPort: true },
         };
       }).filter(({ rules, domains }) => rules !== undefined || domains.length > 0);
     }),

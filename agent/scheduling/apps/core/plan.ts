@@ -150,7 +150,9 @@ function settingsOf(service: Service): Record<string, string> {
  * Formats the routes of a service for a plan. Users and headers are returned separately, because they can
  * contain secrets.
  */
-function routingTexts({ port, routes }: HttpRouting): { routes: string; users: string; headers: string } {
+function routingTexts(
+  { port, routes, hasHostPort }: HttpRouting,
+): { routes: string; users: string; headers: string } {
   const texts = routes.map((route) => {
     const shown = { ...route, requestHeaders: [], responseHeaders: [] };
     const { domain = "", path = "/", users, ...rest } = toJson(HttpRouteSchema, shown, {
@@ -161,7 +163,7 @@ function routingTexts({ port, routes }: HttpRouting): { routes: string; users: s
   const users = routes.map(({ users }) => users);
   const headers = routes.flatMap(({ requestHeaders, responseHeaders }) => [requestHeaders, responseHeaders]);
   return {
-    routes: `${texts.join(", ")} to port ${port}`,
+    routes: `${texts.join(", ")} to port ${port}${hasHostPort ? ", public" : ""}`,
     users: users.flat().length > 0 ? JSON.stringify(users) : "",
     headers: headers.flat().length > 0 ? JSON.stringify(headers) : "",
   };
