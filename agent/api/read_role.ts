@@ -2,13 +2,21 @@
  * Hides from the role `read` what the role `operate` may see: the values of labels, and the output of health
  * checks. Both can contain passwords. Responses are redacted as a whole when they leave the API, because many
  * messages quote a failed health check, also stored messages and those of other nodes.
+ *
+ * The role `operate` does not see the values of labels of a workload that only administrators may enter.
  */
 
-import { clone, type DescMessage, isMessage, type MessageShape } from "@bufbuild/protobuf";
+import { clone, type DescMessage, isMessage, type Message, type MessageShape } from "@bufbuild/protobuf";
 import { isReflectMessage, reflect, type ReflectMessage } from "@bufbuild/protobuf/reflect";
 import type { Interceptor } from "@connectrpc/connect";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  NodesStateResponseSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { InspectResponseSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { CLIENT, type Principal } from "../rpc/principal.ts";
+import { needsAdmin } from "../spec/host/host_privileges.ts";
 import { REDACTED, withoutCheckOutput } from "../spec/redaction.ts";
 
 /** Returns an interceptor that applies {@linkcode visibleTo} to every response. */
@@ -16,7 +24,7 @@ export function redactForReaders(): Interceptor {
   return (next) => async (request) => {
     const client = request.contextValues.get(CLIENT)?.principal;
     const response = await next(request);
-    if (client?.role !== "read") return response;
+    if (!isRedacted(request.method.output, client)) return response;
     const options = { schema: request.method.output, client };
     if (!response.stream) return { ...response, message: visibleTo(response.message, options) };
     const { message: messages } = response;
@@ -32,17 +40,37 @@ export function visibleTo<Schema extends DescMessage>(
   response: MessageShape<Schema>,
   { schema, client }: { schema: Schema; client: Principal | undefined },
 ): MessageShape<Schema> {
-  if (client?.role !== "read") return response;
+  if (!isRedacted(schema, client)) return response;
   const copy = clone(schema, response);
-  redact(reflect(schema, copy));
+  if (client?.role === "read") redact(reflect(schema, copy));
+  else redactPrivileged(copy);
   return copy;
+}
+
+function isRedacted(schema: DescMessage, client: Principal | undefined): boolean {
+  if (client?.role !== "operate") return client?.role === "read";
+  return [NodesStateResponseSchema, InspectResponseSchema].some(({ typeName }) =>
+    typeName === schema.typeName
+  );
+}
+
+function redactPrivileged(response: Message): void {
+  const listed = isMessage(response, NodesStateResponseSchema)
+    ? response.states.flatMap(({ workloads }) => workloads)
+    : [];
+  const inspected = isMessage(response, InspectResponseSchema) ? response.workload ?? [] : [];
+  for (const { hasHostPrivileges, sourceRequest } of listed.concat(inspected)) {
+    if (sourceRequest && (hasHostPrivileges || needsAdmin(sourceRequest))) redactLabels(sourceRequest);
+  }
+}
+
+function redactLabels({ labels }: VmSpawnRequest): void {
+  for (const name of Object.keys(labels)) labels[name] = REDACTED;
 }
 
 function redact(reflected: ReflectMessage): void {
   const { message } = reflected;
-  if (isMessage(message, VmSpawnRequestSchema)) {
-    for (const name of Object.keys(message.labels)) message.labels[name] = REDACTED;
-  }
+  if (isMessage(message, VmSpawnRequestSchema)) redactLabels(message);
   for (const field of reflected.fields.filter((each) => reflected.isSet(each))) {
     // Cutting the text of a JSON document would make it invalid.
     if (field.name.endsWith("_json")) continue;

@@ -31,7 +31,7 @@ Deno.test("only an administrator controls a service with Docker's socket", async
   const deploy = (token: string, services: object[], name = "edge") =>
     Array.fromAsync(apps.deploy({ application: { name, services } }, as(token)));
   const edge = (password: string) => [
-    { name: "proxy", template: SOCKET, privateLabels: { password } },
+    { name: "proxy", template: { ...SOCKET, labels: { key: "hunter0" } }, privateLabels: { password } },
     { name: "web", template: WEB },
   ];
 
@@ -102,13 +102,14 @@ Deno.test("only an administrator controls a service with Docker's socket", async
     assert.doesNotMatch((await cli("logs edge/web", scoped)).all, /Cannot/);
   });
 
-  await t.step("lesser tokens cannot read the service's private labels", async () => {
+  await t.step("lesser tokens cannot read the values of the service's labels", async () => {
     for (const token of [reader, operator, scoped]) {
       for (const line of ["apps edge --json", "inspect edge/proxy", "list --json"]) {
         assert.doesNotMatch((await cli(line, token)).all, /hunter/, line);
       }
       await assert.rejects(apps.getProject({ application: "edge" }, as(token)), /permission_denied/);
     }
+    assert.match((await cli("inspect edge/proxy", admin)).out, /key=hunter0/);
   });
 
   await t.step("a purge withdraws the grant", async () => {

@@ -20,6 +20,8 @@ import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
 import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
+import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import { withDeployedLabelPlaces } from "./changes/label_places.ts";
 import type { ChangeOptions } from "./changes/types.ts";
 import { contentKeyAfter, withKeyedNames } from "./changes/content_names.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
@@ -134,7 +136,12 @@ export class ServiceJobs {
       earlier: [],
       volumesOf: () => undefined,
     });
-    const request = jobRequest(asFirstReplica(mirrored, releases), {
+    const labelled = withDeployedLabelPlaces(mirrored, {
+      before: before.find((each) => each.name === given.name),
+      isRecreated: false,
+      areLabelsSealed: membersBelow(core, SEALED_LABELS_LEVEL).length === 0,
+    });
+    const request = jobRequest(asFirstReplica(labelled, releases), {
       id,
       application: name,
       isTemporary,
