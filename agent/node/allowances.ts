@@ -18,6 +18,7 @@ import {
 } from "../../runtime/allowlist.ts";
 import { DeployedPaths } from "../../runtime/deployed_paths.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
 
@@ -40,7 +41,7 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
     throw new RuntimeError(
       "precondition",
       `Cannot allow "${open}": all workloads could access the project ${directory}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
-        `first run "hypercore node disallow project:${directory}"`,
+        `first run "${commandLine`hypercore node disallow project:${directory}`}"`,
     );
   }
   for (const { application, what } of added.map(splitEntry)) {

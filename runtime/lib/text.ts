@@ -8,11 +8,6 @@ export function intervalText(seconds: number): string {
   return seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
 }
 
-/** Quotes a text as one word of a POSIX shell. */
-export function shellWord(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
-}
-
 /** Returns the FNV-1a hash of a text's UTF-16 code units, 32 bits. */
 export function fnv1a(text: string): number {
   let value = 0x811c9dc5;

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import type { GetFoldersResponse, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type MountChoice, MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import type { GetProjectResponse } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { isAdmin } from "../../rpc/principal.ts";
 import { choiceProblem } from "../../spec/home/mount_sources.ts";
@@ -110,7 +111,7 @@ export class AppChanges {
     if (!isNoChange(change.plan.changes)) return change;
     const { key, rollout } = before!;
     const reason = `revision ${numberOf(rollout?.serving ?? "")} is already running with these settings`;
-    const advice = `"hypercore apps ${name}" lists the other revisions`;
+    const advice = `"${commandLine`hypercore apps ${name}`}" lists the other revisions`;
     if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
     if (change.revision !== key) {
       change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);

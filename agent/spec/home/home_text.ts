@@ -1,6 +1,6 @@
 import type { HomeTie } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
-import { shellWord } from "../../../runtime/lib/text.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 
 /**
  * Returns the text that `apps` and `check` print about a managed directory: whether it currently shows the
@@ -34,7 +34,7 @@ export function lateChangesText(
     ? `on the file system below the mount at ${path}, which you can mount at a second path`
     : `in the old directory ${original}`;
   const listing = lateEdits
-    ? `. To list them all, run this as root on ${node}: cat ${shellWord(lateEdits.list)}`
+    ? `. To list them all, run this as root on ${node}: ${commandLine`cat ${lateEdits.list}`}`
     : "";
   return `${
     lateEdits ? amountText(lateEdits) : "files"

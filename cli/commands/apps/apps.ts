@@ -5,6 +5,7 @@ import {
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { homeDirectoryText } from "../../../agent/spec/home/home_text.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { groupSimilar, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { readStatusSummary } from "../../client/answers.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -97,7 +98,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
       ([volume, atMs]) =>
         `${volume} is restored as of ${
           formatTime(atMs)
-        }; to clear this notice, run: hypercore backup acknowledge ${name}`,
+        }; to clear this notice, run: ${commandLine`hypercore backup acknowledge ${name}`}`,
     )).map((line) => line.startsWith("each of ") ? line : `volume ${line}`)
   );
   const copies = new Map(
@@ -116,7 +117,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
 /** Returns a line for each service whose image tag now points to a newer image in the registry. */
 function imageLines({ services }: AppState): string[] {
   return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
-    `a newer ${service.image} exists; to update, run this in the project's directory: hypercore up --pull always --no-deps ${service.name}`
+    `a newer ${service.image} exists; to update, run this in the project's directory: ${commandLine`hypercore up --pull always --no-deps ${service.name}`}`
   );
 }
 
@@ -140,8 +141,10 @@ function details(
   const remarks = [
     ...mergeSentences(troubles),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
-    ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
-    ...(application.minCopies > 0 ? [`deployed with --min-copies ${application.minCopies}`] : []),
+    ...(application.copies > 0 ? [`deployed with ${commandLine`--copies ${application.copies}`}`] : []),
+    ...(application.minCopies > 0
+      ? [`deployed with ${commandLine`--min-copies ${application.minCopies}`}`]
+      : []),
     ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
     // The status summary already names the moves that are blocked.
     ...application.pendingMoves.filter((text) => !situation.includes(text)),

@@ -1,5 +1,6 @@
 import type { RolloutOutcome } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { Io } from "../../../io.ts";
 
@@ -34,7 +35,7 @@ export function addressLines(
     const isUnregistered = unregisteredDomain !== "" && name.endsWith(`.${unregisteredDomain}`);
     const isPrivate = privateUrls.includes(url);
     const via = isPrivate ? nodeHost : host;
-    const line = isUnregistered ? `curl --connect-to ::${via}: ${url}` : url;
+    const line = isUnregistered ? commandLine`curl --connect-to ::${via}: ${url}` : url;
     return isPrivate ? `${line}  # for clients on a node or in a private network` : line;
   });
 }
