@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { dirname, join, normalize, relative } from "node:path";
 import { fileURLToPath } from "node:url";
+import { unquotedCommands } from "./support/unquoted_commands.ts";
 
 const ROOT = normalize(join(dirname(fileURLToPath(import.meta.url)), ".."));
 
@@ -392,6 +393,25 @@ Deno.test("messages that advise a destructive command say what it destroys", () 
     },
   );
   assert.deepEqual(silent, []);
+});
+
+Deno.test("every command that contains a value is built with commandLine", () => {
+  const exempt = [
+    // The examples are constants, written in the shell's syntax.
+    "cli/commands/help.ts",
+    // The options are names in the stored consent.
+    "cli/compose/base_images.ts",
+    "cli/compose/build.ts",
+  ];
+  const wrong = code.filter(({ path }) => !exempt.includes(path)).flatMap(({ path, text }) =>
+    unquotedCommands(path, text).map(({ message, range }) => `${path}: ${text.slice(...range)}: ${message}`)
+  );
+  assert.deepEqual(wrong, []);
+});
+
+Deno.test("only commandLine quotes words for a shell", () => {
+  const quoting = code.filter(({ text }) => /'\\\\''|'\\?"'\\?"'/.test(text));
+  assert.deepEqual(quoting.map(({ path }) => path), ["runtime/lib/wording/command_line.ts"]);
 });
 
 Deno.test("paths and links in the documentation lead to existing files", () => {
