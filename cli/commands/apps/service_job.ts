@@ -28,6 +28,7 @@ import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
 import { dropUnsupportedFields, knownDirectories } from "./mounts/known_directories.ts";
+import { keepLabelsPrivate } from "./plan/private_labels.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import type { PathRow } from "./mounts/decide.ts";
@@ -75,6 +76,7 @@ export async function startServiceJob(
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
+  await keepLabelsPrivate(read, { known, api, action });
   dropUnsupportedFields(read, known);
   const command = { project: read, known, services: [name], options, action, api, io };
   await mountExternalShares({

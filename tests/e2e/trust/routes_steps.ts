@@ -27,7 +27,7 @@ const PROTECTED = {
     "x-hypercore": { routes: [OPEN, { ...OPEN, path: "/desk", basic_auth: ANN }] },
     labels: {
       "traefik.http.routers.desk.rule": "PathPrefix(`/desk`)",
-      "traefik.http.middlewares.staff.basicauth.users": ANN,
+      "traefik.http.middlewares.staff.basicauth.users": "bob:{SHA}label-marker",
     },
   }),
   api: service("api", {
@@ -110,7 +110,7 @@ export const steps: Steps = async (test, trust) => {
     assert.deepEqual(await statuses(), ["api", "api", "api"]);
   });
 
-  await test.step("no answer of the API has a hash", async () => {
+  await test.step("no answer of the API has a route's hash, and no plan a label's", async () => {
     const commands = [["inspect", "club/web.1", "--json"], ["list", "--json"], ["apps", "club", "--json"]];
     const texts = await Promise.all([
       ...commands.map((args) => n2.ok(...args)),
@@ -118,6 +118,7 @@ export const steps: Steps = async (test, trust) => {
     ]);
     assert.match(texts[0], /\/desk/);
     for (const text of [plan, ...texts]) assert(!text.includes(ANN.slice(-20)), text);
+    assert.doesNotMatch(plan, /label-marker/);
   });
 
   await test.step("another application gets only a free path, and not with a scope", async () => {
