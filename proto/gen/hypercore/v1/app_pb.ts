@@ -966,8 +966,8 @@ export type Service = Message<"hypercore.v1.Service"> & {
   excludedFolders: string[];
 
   /**
-   * Labels that are visible only through the Docker-compatible API socket: labels that contain credentials,
-   * and labels that exceed the limits of `template`. They are stored only in the encrypted revision. Changing
+   * Labels that are visible only through the Docker-compatible API socket, such as Compose's
+   * `deploy.labels` and labels that exceed the limits of `template`. They are stored only in the encrypted revision. Changing
    * them does not replace the replicas.
    *
    * @generated from field: map<string, string> private_labels = 71;
