@@ -110,7 +110,7 @@ export const steps: Steps = async (test, trust) => {
     assert.deepEqual(await statuses(), ["api", "api", "api"]);
   });
 
-  await test.step("no answer of the API has a route's hash, and no plan a label's", async () => {
+  await test.step("no answer of the API has a hash", async () => {
     const commands = [["inspect", "club/web.1", "--json"], ["list", "--json"], ["apps", "club", "--json"]];
     const texts = await Promise.all([
       ...commands.map((args) => n2.ok(...args)),
