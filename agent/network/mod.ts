@@ -22,6 +22,8 @@ import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Ingress, type IngressOptions } from "./ingress/mod.ts";
+import { openPortAccess } from "./ports/access/mod.ts";
+import type { PortAccessRecorder } from "./ports/access/recorder.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
@@ -67,7 +69,9 @@ export async function openPrivateNetworks(
 export interface NetworkOptions {
   identity: NodeIdentity;
   proxy: Proxy;
-  networks: NodeTunnelOptions["networks"] & Pick<ContainerNetworks, "resetClients" | "setClusterNetworks">;
+  networks:
+    & NodeTunnelOptions["networks"]
+    & Pick<ContainerNetworks, "gateway" | "readFirewall" | "resetClients" | "setClusterNetworks">;
   /** The tunnel to the other nodes. Absent if the nodes share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;
@@ -88,6 +92,7 @@ export interface NetworkSubsystem {
   entry: Ingress;
   tunnel: NodeTunnel | undefined;
   discovery: PrivateNetworks;
+  portAccess: PortAccessRecorder;
   /** Returns the domains that have routes. */
   domains(): ReadonlySet<string>;
   certificates: Pick<Certificates, "statuses">;
@@ -185,6 +190,18 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       log,
     }),
   );
+  const portAccess = stack.add(openPortAccess({
+    nodeId,
+    core,
+    records,
+    network,
+    networks,
+    subnets,
+    interfaces: () => Deno.networkInterfaces(),
+    floatingAddresses: config.entry?.addresses ?? [],
+    syncRoutes: () => manager.syncRoutes(),
+    log,
+  }));
   const addressesChanged = async () => {
     if (ports.addressesChanged()) await manager.syncRoutes();
   };
@@ -229,11 +246,13 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     entry,
     tunnel,
     discovery,
+    portAccess: portAccess.recorder,
     domains: () => certificates.domains(),
     certificates,
     routes(own) {
       const { routes, ...published } = own;
       const served = core.routePlan.published();
+      ports.setClosures(portAccess.closures());
       const changes = cluster.routes.changes(routes);
       return {
         ...published,

@@ -204,6 +204,7 @@ export async function startNode(
     audit,
     discovery,
     entry: network.entry,
+    portAccess: network.portAccess,
   });
   stack.use(
     guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, store: desired.apps, log }),

@@ -9,6 +9,7 @@
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
+import type { PortAccessRecorder } from "../network/ports/access/recorder.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { Ingress } from "../network/ingress/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
@@ -85,6 +86,7 @@ export interface SchedulingOptions {
   storage: StorageSubsystem;
   discovery: PrivateNetworks;
   entry: Ingress;
+  portAccess: PortAccessRecorder;
 }
 
 export interface SchedulingSubsystem {
@@ -177,6 +179,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     settings: node.settings,
     identity,
     store: appStore,
+    portAccess: options.portAccess,
     schedules: scheduleRecords,
     sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
     takeOverUnused: (names, signal) =>
@@ -251,6 +254,7 @@ function openPlacementAndMoves(
     storeEdits: options.storeEdits,
     discovery: options.discovery,
     entry: options.entry,
+    portAccess: options.portAccess,
     checkMounts: (request) =>
       requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
     diskTags: () => ({

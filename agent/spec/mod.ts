@@ -22,7 +22,13 @@ import { requestedMemoryMib, reservedBytes, reservedMilliCpus, usesFreeMemory } 
 import * as limits from "./limits.ts";
 import { checkCopies, checkDockerSocket, checkFileTarget, parseMounts } from "./mounts.ts";
 import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
-import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
+import {
+  checkPublicPorts,
+  parsePorts,
+  parsePublished,
+  type PortMapping,
+  type PublishedMapping,
+} from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { httpPortsOf, parseRouting } from "./routing.ts";
 import {
@@ -210,6 +216,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
     context.reservedPorts,
   );
   const published = parsePublished({ ports: httpPortsOf(request), publish: request.publish });
+  checkPublicPorts(request);
   const mounts = mountsOf(request);
   const directories = writtenDirectories(request);
   checkCopies(request.volumeCopies, request.volumeMinCopies);

@@ -70,6 +70,33 @@ export function parsePublished(
   return mappings;
 }
 
+/**
+ * Returns the host ports that a request uses exclusively and that other machines may reach: its published
+ * ports, and the HTTP proxy's ports that it does not share. Validates nothing.
+ */
+export function exclusivePorts(
+  { publish, ownPorts, ports }: Pick<VmSpawnRequest, "publish" | "ownPorts" | "ports">,
+): PublishedMapping[] {
+  return [
+    ...publish.filter(({ hostAddress }) => !isLoopback(hostAddress))
+      .map((each) => ({ ...hostPortsOf(each), containerPort: each.port })),
+    ...ownPorts.map((hostPort) => ({ ...tcpPort(hostPort), containerPort: ports[hostPort] })),
+  ];
+}
+
+/** Validates the ports that a request declares public. Throws `invalid`. */
+export function checkPublicPorts({ publicPorts }: Pick<VmSpawnRequest, "publicPorts">): void {
+  if (publicPorts.length > 2 * MAX_PORTS) {
+    throw invalid("public_ports", String(publicPorts.length), `at most ${2 * MAX_PORTS} ports`);
+  }
+  for (const text of publicPorts) {
+    const { hostAddress = "::", hostPort, count } = parseHostPorts(text);
+    if (!isIP(hostAddress) || !(hostPort >= 1 && count >= 1 && hostPort + count <= 65_536)) {
+      throw invalid("public_ports", text, "it is not [ADDRESS:]FIRST[-LAST][/udp]");
+    }
+  }
+}
+
 function parseMapping(given: PublishedPort): PublishedMapping {
   const { protocol, hostAddress: address, hostPort, port, count, proxyProtocol } = given;
   if (!["", "tcp", "udp"].includes(protocol)) {
@@ -94,7 +121,9 @@ function parseMapping(given: PublishedPort): PublishedMapping {
 }
 
 /** Returns the host ports of a published port, without validating them. */
-export function hostPortsOf({ protocol, hostAddress: given, hostPort, count }: PublishedPort): HostPorts {
+export function hostPortsOf(
+  { protocol, hostAddress: given, hostPort, count }: Omit<PublishedPort, "$typeName">,
+): HostPorts {
   const hostAddress = canonicalAddress(given);
   return {
     protocol: protocol === "udp" ? "udp" : "tcp",

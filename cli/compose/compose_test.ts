@@ -180,6 +180,23 @@ Deno.test("a port is published per protocol and address", async () => {
   await assert.rejects(serviceOf("ports: ['localhost:5:5']"), /"localhost" is not an IP address/);
 });
 
+Deno.test("a port is declared public in its long syntax", async () => {
+  const portsOf = (...ports: object[]) =>
+    serviceOf(
+      `ports: ${JSON.stringify(ports.map((port) => ({ ...port, "x-hypercore": { public: true } })))}`,
+    );
+  const { template } = await portsOf(
+    { published: "53-54", target: "53-54", protocol: "udp" },
+    { published: "8080-8081", target: "80-81", app_protocol: "http" },
+  );
+  assert.deepEqual(template.publicPorts, ["53-54/udp", "8080", "8081"]);
+  await assert.rejects(portsOf({ target: 80 }), /a public port needs a host port/);
+  await assert.rejects(
+    portsOf({ published: 1, target: 1, host_ip: "127.0.0.1" }),
+    /loopback cannot be public/,
+  );
+});
+
 Deno.test("the domains of a service with a published port go through the HTTP proxy", async () => {
   for (const [port, published] of [["8080:3000", 1], ["80:3000", 0]]) {
     const { template } = await serviceOf(`ports: ["${port}"]`, "x-hypercore: {domains: [example.org]}");

@@ -240,6 +240,7 @@ export class ContainerNetworks implements Network {
     this.ports = this.#ports = new PortForwarding({
       subnet: this.#subnet,
       table,
+      closing: this.table("closed"),
       gates: this.sleepGates,
       fragmenting,
       interfaces: () => this.#isolation.interfaces(),

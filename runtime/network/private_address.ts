@@ -13,11 +13,15 @@ export const PRIVATE_IPV4_NETWORKS: readonly string[] = [
   "224.0.0.0/3",
 ];
 const isPrivateIpv4 = matcher("ipv4", PRIVATE_IPV4_NETWORKS);
-/**
- * Tests for unspecified, loopback, private, link-local and multicast IPv6 addresses, and for IPv4 addresses
- * in IPv6 notation.
- */
-const isPrivateIpv6 = matcher("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe80::/10", "ff00::/8"]);
+/** Unspecified, loopback, private, link-local and multicast IPv6 addresses, and IPv4 addresses in IPv6 notation. */
+export const PRIVATE_IPV6_NETWORKS: readonly string[] = [
+  "::/96",
+  "::ffff:0:0/96",
+  "fc00::/7",
+  "fe80::/10",
+  "ff00::/8",
+];
+const isPrivateIpv6 = matcher("ipv6", PRIVATE_IPV6_NETWORKS);
 
 /**
  * The SNAT address: the source address that a workload sees for a public client whose own address cannot be

@@ -9,6 +9,7 @@ import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_n
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
+import { type ClosedPort, closingChains, type GuardedPort } from "./policy/closed_ports.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
 import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "./private_address.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
@@ -110,11 +111,15 @@ export interface PortRules {
   /** Subnets of the nodes that may forward to the `exposed` ports, as IPv4 CIDRs. If absent, no node may. */
   nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
+  closed?: readonly ClosedPort[];
+  guarded?: readonly GuardedPort[];
 }
 
 interface PortForwardingOptions {
   subnet: Subnet;
   table: Table;
+  /** The nft table, of the family `inet`, for the ports that are closed to public addresses. */
+  closing: Table;
   gates: Pick<SleepGates, "setWaits">;
   /**
    * The nft table, of the family `netdev`, whose rules let large UDP datagrams be fragmented for the tunnel
@@ -175,7 +180,10 @@ export class PortForwarding {
       const before = this.#rules;
       const mayHaveLoop = this.needsLoop;
       this.#rules = rules;
+      // A port is closed before it is forwarded, and stays closed until it is no longer forwarded.
+      await this.#close([rules, before ?? {}]);
       await this.options.gates.setWaits("ports", rules.waits ?? [], () => this.#write(rules));
+      await this.#close([rules]);
       if (mayHaveLoop && !needsLoop(rules)) {
         this.#loopIndex = undefined;
         await removePortLoop(this.options.subnet, this.options.run);
@@ -241,6 +249,15 @@ export class PortForwarding {
     };
     // Ask for process names only if a socket matches, because ss then reads all open files of the machine.
     return (await list("-Hlntue")).length === 0 ? [] : await list("-Hlntuep");
+  }
+
+  #close(all: readonly Pick<PortRules, "closed" | "guarded">[]): Promise<void> {
+    const distinct = <T>(
+      items: T[],
+    ) => [...new Map(items.map((each) => [JSON.stringify(each), each])).values()];
+    const closed = distinct(all.flatMap(({ closed = [] }) => closed));
+    const guarded = distinct(all.flatMap(({ guarded = [] }) => guarded));
+    return this.options.closing.set(closingChains(closed, guarded));
   }
 
   async #write(rules: PortRules): Promise<void> {
@@ -453,7 +470,7 @@ function fragmentingChains(
  * back to that node and belongs to no container. For clients with a private address, the node uses the next
  * address, which is the gateway's.
  */
-function transitAddress(cidr: string): string {
+export function transitAddress(cidr: string): string {
   return cidr.split("/")[0];
 }
 

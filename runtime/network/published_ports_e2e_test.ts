@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
 import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import type { GuardedPort } from "./policy/closed_ports.ts";
 import { LOOP_TABLE } from "./policy/rules.ts";
 import { SNAT_ADDRESS } from "./private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
@@ -125,11 +126,12 @@ Deno.test("the kernel forwards published ports", async (t) => {
   const usual = { hostPort: 8080, containerPort: 80, count: 1, except: [], targets: [a.address] };
   const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks) =>
     ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
-  const exposeTo = (nodeSubnets: string[]) =>
+  const exposeTo = (nodeSubnets: string[], guarded: GuardedPort[] = []) =>
     farNetworks.ports.set({
       forwarded: [],
       exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
       nodeSubnets,
+      guarded,
     });
 
   await t.step("TCP and UDP share a number, and keep the client's address", async () => {
@@ -262,6 +264,28 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
         assert.equal(await outside(port, { protocol }), `${name}:80 ${GATEWAY}`);
       }
     }
+
+    const forwarded = protocols.map((protocol) => ({ ...usual, protocol, targets: [c.address] }));
+    const closed = protocols.flatMap((protocol) =>
+      [8080, 7000].map((hostPort) => ({ protocol, hostPort, count: 1, except: [], isIpv6Only: false }))
+    );
+    await networks.ports.set({ forwarded, exposed: [], closed });
+    for (const { protocol, hostPort } of closed) {
+      assert.equal(await visitor(hostPort, { host: node, protocol, seconds }), "", "a closed port");
+      assert.match((await outside(hostPort, { protocol }))!, /^[ac]:80/);
+      assert.match((await program(hostPort, { host: node, protocol }))!, /^[ac]:80/);
+    }
+    assert.equal(await networks.ensureHost(), false);
+    await networks.ports.set({ forwarded, exposed: [] });
+    await exposeTo(["192.168.127.0/24"], [{
+      ...usual,
+      protocol,
+      address: c.address,
+      sources: ["192.168.127.0"],
+    }]);
+    assert.equal(await visitor(8080, { host: node, protocol, seconds }), "", "through an outdated node");
+    assert.equal(await outside(8080, { protocol }), `c:80 ${GATEWAY}`);
+    assert.equal(await visitor(8080, { host: node }), hidden);
 
     await exposeTo([]);
     assert.equal(await visitor(8080, { host: node, seconds }), "", "through a node that is not known yet");
@@ -408,6 +432,16 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     assert.equal(await program(), `a:80 ${NODE_IPV6}`);
     assert.equal(await program({ host: "::1" }), "relay:81 ::1");
     assert.match((await container())!, /^relay:81/);
+    assert.equal(await networks.ensureHost(), false);
+  });
+
+  await t.step("a closed port admits no public client, whether forwarded or relayed", async () => {
+    const ports = (["tcp", "udp"] as const).map((protocol) => ({ ...usual, protocol, isIpv6Only: true }));
+    for (const forwardedIpv6 of [ports, []]) {
+      await networks.ports.set({ forwarded: [], forwardedIpv6, exposed: [], closed: ports });
+      assert.deepEqual([await outside({ seconds }), await outside({ protocol, seconds })], ["", ""]);
+      assert.match((await program())!, /^(a:80|relay:81)/);
+    }
     assert.equal(await networks.ensureHost(), false);
   });
 

@@ -28,6 +28,7 @@ const OF_NODES = [
   "HistoryPeerService",
   "HomeService",
   "InstanceService",
+  "PortAccessService",
   "MetricsService",
   "JointService",
   "NodeGrantService",

@@ -8,6 +8,7 @@ import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
 import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
 import { MemberAddresses } from "../../agent/network/member_addresses.ts";
+import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
 import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
@@ -18,6 +19,7 @@ import {
   DirectoryRecords,
   type DirectoryRecordsOptions,
 } from "../../agent/scheduling/placement/directory_records.ts";
+import { tcpPort } from "../../agent/spec/ports.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { HomeNodeRecords } from "../../agent/storage/volumes/home_node_records.ts";
 import {
@@ -28,6 +30,7 @@ import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/clust
 import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppFoldersSchema, ImageVersionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { HomeGroupSchema, HomeNodeSchema } from "../../proto/gen/hypercore/v1/home_pb.ts";
+import { Closure } from "../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { silentLog as log } from "../../runtime/lib/log.ts";
 import { fake } from "../support/fake.ts";
 import { AT_MS, DIGEST, enrolledIn, GONE_ID, LEFT_ID, READER } from "./sample_values.ts";
@@ -58,6 +61,10 @@ async function addMembers(records: RecordStore, nodeId: string): Promise<void> {
 
 async function addNetwork(records: RecordStore, nodeId: string): Promise<void> {
   await new SubnetRecords(records).putPool("10.88.0.0/16", AT_MS);
+  await new PortAccessRecords(records).put(tcpPort(5432), {
+    owner: "blog",
+    closedBy: { [nodeId]: Closure.ALL },
+  });
   const done = () => Promise.resolve();
   const addresses = new MemberAddresses({
     nodeId,

@@ -9,6 +9,8 @@ import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
 import { RequestRecords, type RequestRecordsOptions } from "../../agent/cluster/state/request_records.ts";
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
 import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
+import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
+import { Closure } from "../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { MemberAddresses } from "../../agent/network/member_addresses.ts";
 import { parseTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
@@ -66,6 +68,10 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   "tunnel"(records) {
     const end = parseTunnelEndpoint(records.get(TUNNEL_PREFIX + idOf(records, "n1"))!);
     has(end, { kind: "wireguard", host: "192.0.2.1", port: 51_820 });
+  },
+  "port-access"(records) {
+    const closedBy = { [idOf(records, "n1")]: Closure.ALL };
+    has(new PortAccessRecords(records).list(), [{ hostPorts: "5432", owner: "blog", closedBy }]);
   },
   async "node-addresses"(records) {
     const found = Promise.withResolvers<unknown>();

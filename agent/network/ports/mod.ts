@@ -2,13 +2,15 @@
  * Opens the published ports of all workloads on this node (docs/explanations/network.md). The kernel forwards
  * IPv4. It also forwards IPv6 to local servers that listen on IPv6. The proxy listens on the same ports,
  * which keeps other programs from taking them, and relays the rest: loopback, other IPv6 and the PROXY
- * protocol.
+ * protocol. access/ decides which ports are closed to public addresses.
  */
 
 import { isIP, isIPv4, isIPv6 } from "node:net";
+import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
+import type { ClosedPort } from "../../../runtime/network/policy/closed_ports.ts";
 import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
 import type { ForwardedPort, Ipv6Port, PortForwarding } from "../../../runtime/network/published_ports.ts";
 import type { PortTable, Publisher, ServedPort } from "../../cluster/state/routing/route_set.ts";
@@ -25,6 +27,7 @@ import {
 } from "../../spec/ports.ts";
 import { type AgentPorts, agentPorts, portNumbers } from "../../spec/host/agent_ports.ts";
 import type { WorkloadPorts } from "../../workloads/routes.ts";
+import { closureAt, type Closures, guardedPorts } from "./closures.ts";
 import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";
 
@@ -79,6 +82,9 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #sourcePorts: SourcePorts;
   readonly #waits = new PortWaits();
   #deadNodes: ReadonlySet<string> = new Set();
+  #closures: Closures = { ports: [], outdatedSubnets: [] };
+  /** Whether another program has a closed port of the HTTP proxy, which must be closed once the proxy gets it. */
+  #awaitsHttpPort = false;
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
@@ -195,6 +201,12 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#deadNodes = ids;
   }
 
+  /** Sets the ports that are closed to public addresses after the next {@linkcode apply}. */
+  setClosures(closures: Closures): void {
+    if (!isDeepStrictEqual(closures, this.#closures)) this.#isStale = true;
+    this.#closures = closures;
+  }
+
   [Symbol.dispose](): void {
     this.#isDisposed = true;
   }
@@ -202,7 +214,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   async #forward(served: readonly ServedPort[], publishers: readonly Publisher[]): Promise<void> {
     const before = this.#applied;
     const now = { served, publishers: JSON.stringify(publishers), atMs: performance.now() };
-    const isSame = !this.#isStale && before?.served === served && before.publishers === now.publishers;
+    const isSame = !this.#isStale && !this.#awaitsHttpPort && before?.served === served &&
+      before.publishers === now.publishers;
     if (isSame && (this.#failures.length === 0 || now.atMs - before.atMs < RECHECK_MS)) return;
     this.#applied = undefined;
     this.#isStale = false;
@@ -226,6 +239,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
       forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
       nodeSubnets: this.#options.nodeSubnets(),
+      closed: await this.#closed(ports),
+      guarded: guardedPorts(this.#closures, publishers),
       exposed: publishers.flatMap(({ address, published }) =>
         published.map((port) => ({ ...port, address }))
       ),
@@ -242,8 +257,28 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#applied = now;
   }
 
+  /** Returns which of the published ports and of the HTTP proxy's exclusive ports this node must close. */
+  async #closed(published: readonly (HostPorts & Pick<ClosedPort, "except">)[]): Promise<ClosedPort[]> {
+    const http = this.#closures.ports.filter(({ isOwnHttp, isLeftToFirewall }) =>
+      isOwnHttp && !isLeftToFirewall
+    );
+    const conflicts = await this.#conflicts(http);
+    const listening = http.filter((_, index) => conflicts[index].length === 0);
+    this.#awaitsHttpPort = listening.length < http.length;
+    return [...published, ...listening.map((port) => ({ ...port, except: [] }))].flatMap((port) => {
+      const { protocol, hostPort, count, hostAddress, except } = port;
+      const closure = closureAt(this.#closures, port);
+      if (closure === undefined || closure.isLeftToFirewall) return [];
+      const bound = hostAddress === undefined ? this.#options.bindHosts : [hostAddress];
+      const hosts = bound.some(isAnyAddress)
+        ? undefined
+        : bound.filter((host) => isIP(host) && !host.includes("%"));
+      return { protocol, hostPort, count, hosts, except, isIpv6Only: closure.isIpv6Only };
+    });
+  }
+
   /** Returns, for each of `ports`, the host ports that are already in use by the agent or another program. */
-  async #conflicts(ports: readonly PublishedMapping[]): Promise<Conflict[][]> {
+  async #conflicts(ports: readonly HostPorts[]): Promise<Conflict[][]> {
     const { kernel } = this.#options;
     const unknown = new Set(ports.filter((port) => !this.#free.has(hostPortsText(port))));
     const foreign = unknown.size === 0

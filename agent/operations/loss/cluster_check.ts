@@ -62,6 +62,7 @@ import { missingFindings } from "./core/missing_findings.ts";
 import { moveFindings } from "./core/move_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
+import { closedPortFindings, intendedDrops } from "./core/ports/closed_ports.ts";
 import {
   compareFindings,
   nodeFinding,
@@ -294,8 +295,12 @@ export class ClusterCheck {
       ),
     ]);
     const { predictions, omissions } = await this.#forecast(snapshot, dying, signal);
+    const isIntended = intendedDrops({ ...snapshot, workloads });
     const firewalls = sample.flatMap((node) =>
-      firewallFindings(node, (block) => block.certainty === "all" || isForVisitors(block))
+      firewallFindings(
+        node,
+        (block) => !isIntended(node, block) && (block.certainty === "all" || isForVisitors(block)),
+      )
     );
     const findings = [
       ...withDown(ownerFindings({ ...snapshot, workloads }, predictions.flat()), down),
@@ -312,6 +317,7 @@ export class ClusterCheck {
         .filter(({ subject }) => domainsOf(workloads).has(subject)),
       ...visitorFindings({ ...snapshot, workloads }),
       ...privateUrlFindings(applications, snapshot),
+      ...closedPortFindings({ ...snapshot, workloads }),
       ...firewalls.sort(compareFindings),
     ];
     const subjects = new Set([name, ...workloads.map((each) => ownerOf(each).subject)]);
@@ -382,6 +388,7 @@ export class ClusterCheck {
       ...ingressFindings(snapshot, domains),
       ...visitorFindings(snapshot),
       ...privateUrlFindings(applications, snapshot),
+      ...closedPortFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
       ...openAccessFindings(this.#options.insecure),
     ];

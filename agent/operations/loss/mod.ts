@@ -39,6 +39,7 @@ import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import type { Certificates } from "../../network/certificates/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -117,6 +118,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     imageRecords,
     folders,
     offsite,
+    portAccess: new PortAccessRecords(records),
     log,
   });
   const limits = async () => [...await limitUses(options), ...storeLimits(records)];

@@ -23,6 +23,7 @@ import { completeRequest } from "../../cluster/state/core/broadcast/published_wo
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { PortAccessRecords } from "../../network/ports/access/records.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import { directoryUser, isSameUser } from "../../scheduling/placement/directory_choice.ts";
 import type { DirectoryRecords } from "../../scheduling/placement/directory_records.ts";
@@ -49,6 +50,7 @@ export interface SnapshotsOptions {
   imageRecords: Pick<ImageRecords, "get">;
   folders: Pick<DirectoryRecords, "uses">;
   offsite: Pick<Offsite, "state">;
+  portAccess: Pick<PortAccessRecords, "list">;
   log: Log;
 }
 
@@ -132,6 +134,7 @@ export class Snapshots {
         project: this.#options.apps.folders(home.application).home,
       })),
       headcount: core.headcount,
+      portAccess: this.#options.portAccess.list(),
       nodes,
       workloads,
       volumes,

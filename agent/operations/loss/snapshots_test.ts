@@ -24,6 +24,7 @@ Deno.test("the volumes of a group share its outcome even if no workload mounts t
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
+    portAccess: { list: () => [] },
   })).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
@@ -48,6 +49,7 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its instance o
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
+    portAccess: { list: () => [] },
   })).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
 });
@@ -92,5 +94,6 @@ function workloadsOf(bench: AppBench, listed: ReturnType<AppBench["replicas"]>) 
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
+    portAccess: { list: () => [] },
   })).take().workloads;
 }

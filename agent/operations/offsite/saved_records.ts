@@ -13,6 +13,9 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
+import { Closure, PortAccessSchema } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";
+import { closureOf } from "../../network/ports/access/decision.ts";
+import { PORT_ACCESS_PREFIX } from "../../network/ports/access/records.ts";
 import { SETTING_PREFIX } from "../settings/setting_records.ts";
 import { awayFromHome } from "../../spec/home/home_paths.ts";
 
@@ -21,7 +24,7 @@ const ROLLOUT = "app-rollout/";
 const TOKEN = "api-token/";
 const APP_PARTS = ["content/", "app-revision/"];
 /**
- * Key prefixes of the records that a backup includes besides applications, settings and tokens, in the order of their
+ * Key prefixes of the records that a backup includes besides applications, settings, tokens and closed ports, in the order of their
  * recovery. All other records are about nodes, which no longer exist at a recovery.
  */
 const COPIED = [
@@ -61,7 +64,9 @@ export function savedRecords(
   const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ value }) => value !== undefined);
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),
-    ...[...COPIED, TOKEN, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) => records.list(prefix)).map((
+    ...[...COPIED, PORT_ACCESS_PREFIX, TOKEN, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) =>
+      records.list(prefix)
+    ).map((
       record,
     ) => saved(record)),
   ];
@@ -88,7 +93,8 @@ export function applicationOfRoot(
  * Returns whether a record in a backup belongs to an application. Secrets and schedules do not count, because
  * their keys are independent of applications.
  */
-export function isRecordOf(application: string, { key }: SavedRecord): boolean {
+export function isRecordOf(application: string, { key, value }: SavedRecord): boolean {
+  if (key.startsWith(PORT_ACCESS_PREFIX)) return fromBinary(PortAccessSchema, value).owner === application;
   const [kind, owner] = key.split("/");
   return owner === application && /^(app|app-.+|content)$/.test(kind);
 }
@@ -120,6 +126,12 @@ export async function recoverRecords(
     await options.records.put(key, value, { isSecret, revokedWriter: RECOVERED_WRITER });
   }
   await copy(COPIED);
+  // A port that this cluster has closed must not open because it was open at the time of the backup.
+  const recorded = new Set(options.records.list(PORT_ACCESS_PREFIX).map(({ key }) => key));
+  for (const { key, value } of saved.filter(({ key }) => key.startsWith(PORT_ACCESS_PREFIX))) {
+    const isClosed = closureOf(fromBinary(PortAccessSchema, value)) !== Closure.NONE;
+    if (isClosed || !recorded.has(key)) await options.records.put(key, value);
+  }
   const names: string[] = [];
   for (const { key, value } of saved.filter(({ key }) => key.startsWith(APP))) {
     const name = key.slice(APP.length);

@@ -49,6 +49,7 @@ import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
 import { type Author, checkAuthor, checkReleases } from "./home_node/token_changes.ts";
+import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -623,11 +624,14 @@ export class AppStore
   }
 
   /**
-   * Deletes the host names and image versions that were kept for the next deployment of a removed
+   * Deletes the host names, image versions and closed ports that were kept for the next deployment of a removed
    * application.
    */
   async forgetRemoved(name: string): Promise<void> {
     for (const prefix of [HOSTNAMES, VERSIONS_PREFIX]) await this.#records.remove(prefix + name);
+    await new PortAccessRecords(this.#records).removeWhere(({ owner, workloadId }) =>
+      owner === name && workloadId === ""
+    );
   }
 
   /** Reports whether an application has host names or image versions for its next deployment. They survive `down`, but not a purge. */

@@ -145,6 +145,7 @@ Deno.test("a boot follows the dependencies of the revision that serves, not of a
 Deno.test("rule 8: the number of applications is limited", async () => {
   const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
   const changes = new AppChanges(fake<AppChangesOptions>({
+    portAccess: { deploying: () => Promise.resolve() },
     store: { names, record: () => undefined },
     locks: { take: granted },
     volumeRecords: {},
@@ -161,6 +162,7 @@ function garbageOf(store: AppStore, take: AppGarbageOptions["locks"]["take"] = g
 
 function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[] = []): AppChanges {
   return new AppChanges(fake<AppChangesOptions>({
+    portAccess: { deploying: () => Promise.resolve() },
     view: { liveNodes: () => nodes },
     urls: { arePublic: false },
     garbage: garbageOf(store),

@@ -71,6 +71,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
 import { AppChanges } from "./app_changes.ts";
+import type { AppChangesOptions } from "./changes/types.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
 import { AppHomeNodes } from "./home_node/app_home_nodes.ts";
 import { AppLocks } from "./app_locks.ts";
@@ -110,6 +111,7 @@ const CHANGE = {
 
 export interface AppsOptions
   extends Pick<LeftVolumesOptions, "sendUnused" | "takeOverUnused">, Pick<AppInventoryOptions, "schedules"> {
+  portAccess: AppChangesOptions["portAccess"];
   config: AgentConfig;
   settings: NodeSettings;
   identity: NodeIdentity;
@@ -258,6 +260,7 @@ export function openApps(options: AppsOptions): Apps {
   });
   const changes = new AppChanges({
     urls,
+    portAccess: options.portAccess,
     nodeName,
     dataGuard,
     garbage,

@@ -42,7 +42,7 @@ export const SPAWN_FIELDS: FieldRules = [
     privileged: limitPrivileged,
     runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),
-    ...all("free", "volumeCopies volumeMinCopies"),
+    ...all("free", "volumeCopies volumeMinCopies publicPorts"),
     // A token that is restricted to some applications may set an image digest only for images that were built
     // for those applications. This cannot give access to another application's image, because a digest is
     // looked up only within the named image's repository.

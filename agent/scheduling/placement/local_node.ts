@@ -9,6 +9,7 @@ import {
   VmSpawnResponseSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { PortAccessRecorder } from "../../network/ports/access/recorder.ts";
 import type { CreateOptions } from "../../../runtime/engine.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -54,6 +55,7 @@ export interface LocalNodeOptions {
   receiver: IncomingVolumes;
   takeovers: Pick<Takeovers, "failOver">;
   apps: Adopters;
+  portAccess: Pick<PortAccessRecorder, "starting">;
   entry: Pick<Ingress, "tags" | "handOver">;
   /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
   diskTags: () => Record<string, string>;
@@ -331,6 +333,7 @@ export class LocalNode {
     );
     if (ending !== undefined) await manager.stop(ending.id);
     const wanted = { ...this.#addressed(request), dryRun: false };
+    await this.#options.portAccess.starting(request, { id, isNew: generation === 1 });
     await using lease = dataFrom === undefined
       ? undefined
       : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });

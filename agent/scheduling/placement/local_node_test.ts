@@ -8,6 +8,7 @@ Deno.test("a node that is cordoned while it copies volumes does not start the wo
   const durable = { isCordoned: false };
   const hold = { generation: 2, [Symbol.asyncDispose]: () => Promise.resolve(void deeds.push("released")) };
   const node = new LocalNode(fake<LocalNodeOptions>({
+    portAccess: { starting: () => Promise.resolve() },
     durable,
     core: { isStopped: () => false },
     manager: {
@@ -34,6 +35,7 @@ Deno.test("a workload that has moved with its volumes is reported as taken over"
   const workload = { id: "w", health: { status: "starting" }, spec: { mounts: [] }, record } as const;
   const hold = { generation: 2, [Symbol.asyncDispose]: () => Promise.resolve() };
   const node = new LocalNode(fake<LocalNodeOptions>({
+    portAccess: { starting: () => Promise.resolve() },
     nodeName: "b",
     durable: { isCordoned: false },
     core: { isStopped: () => false },

@@ -72,6 +72,7 @@ export interface PlacementOptions {
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
   entry: Ingress;
+  portAccess: LocalNodeOptions["portAccess"];
   checkMounts: PlacerOptions["checkMounts"];
   /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
   diskTags: () => Record<string, string>;
@@ -125,6 +126,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     takeovers,
     apps,
     entry: options.entry,
+    portAccess: options.portAccess,
     diskTags: options.diskTags,
     settingDigests: settings.ownDigests,
   });

@@ -47,6 +47,8 @@ export async function printForecast(
       const text = adviceText(finding);
       if (finding.topic === "firewall") {
         await io.err(`warning: the firewall of ${printable(finding.subject)}: ${text}\n`);
+      } else if (finding.topic === "closed" && finding.isNote) {
+        await notes.print([{ kind: "action", text }]);
       } else if (!hasFailed) {
         const { isForecast } = finding;
         await notes.print([{

@@ -1,6 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_HEALTH_RETRIES } from "../../../agent/spec/limits.ts";
+import { hostPortsOf, hostPortsText } from "../../../agent/spec/ports.ts";
 import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
@@ -112,6 +113,9 @@ export function spawnRequest(
         'give a volume or an absolute path of the node, or copy files with "hypercore cp"',
     );
   }
+  if (options.public && !options.publish?.length) {
+    throw new UsageError("--public: it applies to the ports of --publish, and none is given");
+  }
   const milliCpus = options.cpu ?? (hac.cores === undefined ? undefined : hac.cores * 1000);
   const ports = options.ports ?? new Map();
   return {
@@ -122,6 +126,7 @@ export function spawnRequest(
     ports: Object.fromEntries([...ports].map(([hostPort, { containerPort }]) => [hostPort, containerPort])),
     http2Ports: [...ports].filter(([, { isHttp2 }]) => isHttp2).map(([hostPort]) => hostPort),
     publish: options.publish,
+    publicPorts: options.public ? options.publish?.map((port) => hostPortsText(hostPortsOf(port))) : [],
     name: options.name ?? workloadName(hac),
     ...networkFields(options.network),
     privileged: options.privileged,
@@ -585,6 +590,10 @@ function addRequestOptions(command: Command) {
         "publish a TCP or UDP port or port range on every node; append /proxy to send the PROXY protocol header",
         parsePublished,
       ),
+    )
+    .option(
+      "--public",
+      "serve the ports of --publish to public addresses on other nodes, even if the workload's node closes them",
     )
     .addOption(
       collected(

@@ -5,6 +5,7 @@ import {
   hasWebPort,
   type HostPorts,
   hostPortsOf,
+  hostPortsText,
   isAnyAddress,
   overlap,
   publishedText,
@@ -49,6 +50,8 @@ interface PortEntry {
   /** Application protocol, such as `http` or `grpc`; empty if unknown. */
   application: string;
   proxyProtocol?: boolean;
+  /** Whether all nodes serve the port to public addresses, even if the firewall of the service's node does not. */
+  isPublic?: boolean;
 }
 
 /**
@@ -65,6 +68,7 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
     // Host port 0 is the same as no host port: Docker would choose one.
     if (entry.published !== "" && entry.published !== "0") publish(item, entry, draft);
+    else if (entry.isPublic) throw invalid(item, "a public port needs a host port in published");
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
       notes.action(item, NOT_OPENED);
     } else served.push([item, entry]);
@@ -85,6 +89,14 @@ function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
     ...{ hostAddress, protocol, proxyProtocol },
     ...{ hostPort: host.first, port: first, count: count > 1 ? count : 0 },
   });
+  if (entry.isPublic && isLoopback(hostAddress)) throw invalid(item, "a port on loopback cannot be public");
+  const isHttp = HTTP_PROTOCOLS.includes(application) && fitsHttpProxy(port);
+  if (entry.isPublic) {
+    const ports = isHttp
+      ? Array.from({ length: count }, (_, index) => tcpPort(host.first + index))
+      : [hostPortsOf(port)];
+    template.publicPorts.push(...ports.map(hostPortsText));
+  }
   const other = ownedPorts(template).find((each) => overlap(hostPortsOf(each), hostPortsOf(port)));
   if (other !== undefined) {
     if (publishedText(other) === publishedText(port)) return;
@@ -98,7 +110,7 @@ function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
     notes.action(item, `the port is open only on a node that has the address ${hostAddress}`);
   }
   if (!HTTP_PROTOCOLS.includes(application)) template.publish.push(port);
-  else if (fitsHttpProxy(port)) serveAsHttp(template, { ...port, isHttp2: application !== "http" });
+  else if (isHttp) serveAsHttp(template, { ...port, isHttp2: application !== "http" });
   else {
     notes.action(
       item,
@@ -261,16 +273,18 @@ function longForm(item: Value): PortEntry {
     target: textOf(requiredEntry(item, "target")),
     protocol: text("protocol").toLowerCase() || "tcp",
     application: text("app_protocol").toLowerCase(),
-    proxyProtocol: wantsProxyProtocol(entryOf(item, "x-hypercore")),
+    ...portSettings(entryOf(item, "x-hypercore")),
   };
 }
 
-function wantsProxyProtocol(extension: Value | undefined): boolean {
-  if (extension === undefined) return false;
-  return [...entriesOf(extension)].map(([key, value]) => {
-    if (key !== "proxy_protocol") throw invalid(value, "the only supported port setting is proxy_protocol");
-    return booleanOf(value);
-  }).includes(true);
+function portSettings(extension: Value | undefined): Pick<PortEntry, "proxyProtocol" | "isPublic"> {
+  const settings = { proxyProtocol: false, isPublic: false };
+  for (const [key, value] of extension === undefined ? [] : entriesOf(extension)) {
+    if (key === "proxy_protocol") settings.proxyProtocol = booleanOf(value);
+    else if (key === "public") settings.isPublic = booleanOf(value);
+    else throw invalid(value, "the supported port settings are proxy_protocol and public");
+  }
+  return settings;
 }
 
 function rangeOf(item: Value, text: string): { first: number; count: number } {

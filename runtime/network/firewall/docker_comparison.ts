@@ -7,7 +7,11 @@ import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type Block, blocksOfClient, blocksOfForwarding, type Firewall } from "./blocks.ts";
 import { type Packet, predictedOutcomeIn } from "./chains.ts";
 import { type Connection, packetsOf, type Ports, type Site } from "./needs.ts";
+import { partsOf } from "./public_access.ts";
 import { visitOf, type Visitor, visitorsOf } from "./visitors.ts";
+
+/** Stands for the bridge of a Compose project that is not running. */
+const SAMPLE_BRIDGE = "br-000000000000";
 
 /** A running container's attachment to one of Docker's networks. */
 export interface DockerLink {
@@ -18,7 +22,7 @@ export interface DockerLink {
 }
 
 /**
- * Published ports that some external clients cannot reach today, but will reach after the migration from
+ * Published ports that some external clients cannot reach today, but could reach after the migration from
  * Docker. The firewall blocks these clients only with rules that apply to packets which Docker forwards.
  */
 export interface OpenedPort extends Ports {
@@ -29,11 +33,13 @@ export interface OpenedPort extends Ports {
 interface MigratedPorts extends Ports {
   /** The host address on which the ports are published. If absent, they are published on all addresses. */
   hostAddress?: string;
+  /** The container's port to which the first of these ports is forwarded. */
+  containerPort: number;
   /**
-   * The Docker container and container port to which the first of these ports is forwarded. Absent if the
-   * container is not running. In that case, the firewall is assumed to let all clients through to Docker.
+   * Where the Docker container is attached. Absent if it is not running. Docker has then no rules for the
+   * ports, so only those in DOCKER-USER are evaluated.
    */
-  target?: DockerLink & { port: number };
+  link?: DockerLink;
 }
 
 /**
@@ -53,20 +59,22 @@ export function comparePublishedPort(
   { firewall, interfaces, workload }: {
     firewall: Firewall;
     interfaces: Site["interfaces"];
-    workload: string;
+    /** Absent if the workload runs on another machine, where this firewall does not apply. */
+    workload?: string;
   },
 ): { closed: Block[]; opened: OpenedPort[] } {
-  const { protocol, port, lastPort, hostAddress, target } = ports;
+  const { protocol, port, lastPort, hostAddress, containerPort } = ports;
   const served = interfaces.filter(({ address }) => address === (hostAddress ?? address));
   const closed: Block[] = [];
   const opened: OpenedPort[] = [];
   for (const visitor of visitorsOf(served, firewall.uplinks)) {
     const visit = visitOf(visitor, ports);
-    const blocks = blocksOfClient(visit, firewall);
-    if (!isClosedInDocker(ports, { visitor, firewall })) {
+    const blocks = workload === undefined ? [] : blocksOfClient(visit, firewall);
+    if (!partsOf(ports).some((part) => isClosedInDocker(part, { visitor, firewall }))) {
+      if (workload === undefined) continue;
       closed.push(
         ...blocks,
-        ...blocksOfForwarding(visit, { firewall, workload: { address: workload, port: target?.port ?? 0 } }),
+        ...blocksOfForwarding(visit, { firewall, workload: { address: workload, port: containerPort } }),
       );
     } else if (blocks.length === 0) opened.push({ protocol, port, lastPort, origin: visitor.origin });
   }
@@ -108,17 +116,21 @@ function isClosedInDocker(
   ports: MigratedPorts,
   { visitor, firewall }: { visitor: Visitor; firewall: Firewall },
 ): boolean {
-  const { target, port } = ports;
-  if (target === undefined) return false;
+  const { link, containerPort, port } = ports;
   const [{ packet: arriving }] = packetsOf(visitOf(visitor, ports));
   const forwarded: Packet = {
     ...arriving,
-    oif: [target.bridge],
-    daddr: target.address,
-    dport: target.port,
+    oif: [link?.bridge ?? SAMPLE_BRIDGE],
+    daddr: link?.address,
+    dport: containerPort,
     originalPort: port,
     isLocal: false,
   };
+  if (link === undefined) {
+    return firewall.chains.filter(({ hook }) => hook === "forward").some((chain) =>
+      !predictedOutcomeIn({ ...chain, name: "DOCKER-USER", dropsByPolicy: false }, forwarded).mayPass
+    );
+  }
   const packets: Partial<Record<string, Packet>> = { prerouting: arriving, forward: forwarded };
   return firewall.chains.some((chain) => {
     const packet = packets[chain.hook];

@@ -6,6 +6,7 @@
  * - needs.ts and visitors.ts list the traffic that the node needs.
  * - blocks.ts simulates that traffic with chains.ts, without sending any packet.
  * - advice.ts describes the result, with the commands that open the firewall.
+ * - public_access.ts finds out whether a published port is closed to public addresses.
  * - docker_comparison.ts predicts what changes when a container migrates from Docker.
  */
 
@@ -29,6 +30,7 @@ export {
   type OpenedPort,
 } from "./docker_comparison.ts";
 export { clusterPorts, type Ports, type Site } from "./needs.ts";
+export { closedFamilies } from "./public_access.ts";
 
 const TIMEOUT_MS = 30_000;
 

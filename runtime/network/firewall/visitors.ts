@@ -3,11 +3,10 @@
  * the LAN when a firewall's rules are evaluated. No packet is sent to them.
  */
 
-import { isIPv4 } from "node:net";
+import { isIPv4, isIPv6 } from "node:net";
 import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "../interface_names.ts";
-import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
-import { isIn } from "./chains.ts";
+import { isPrivateAddress } from "../private_address.ts";
 import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
 
 /**
@@ -15,10 +14,11 @@ import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS 
  * bogons.
  */
 const PUBLIC_ADDRESS = "93.104.99.1";
+const PUBLIC_IPV6_ADDRESS = "2a01:6863::1";
 /** Maximum prefix length of a network that still has addresses for other machines, in bits. */
 const MAX_LAN_PREFIX = 30;
 
-/** A sample IPv4 client on another machine, used to test whether the firewall rules would let it connect. */
+/** A sample client on another machine, used to test whether the firewall rules would let it connect. */
 export interface Visitor {
   origin: keyof typeof VISITOR_NEEDS;
   address: string;
@@ -29,24 +29,29 @@ export interface Visitor {
 }
 
 /**
- * Returns sample external clients for evaluating firewall rules: one from the internet for each interface in
+ * Returns sample IPv4 clients for evaluating firewall rules: one from the internet for each interface in
  * `uplinks`, and one from each private network of the machine.
  */
 export function visitorsOf(interfaces: Site["interfaces"], uplinks: readonly string[] = []): Visitor[] {
   const own = outerInterfaces(interfaces).filter(({ address }) => isIPv4(address));
-  const fromInternet = uplinks.flatMap((via): Visitor[] => {
-    const addresses = own.filter(({ name }) => name === via).map(({ address }) => address);
-    const destination = addresses.find((address) => !isPrivate(address)) ?? addresses.at(0);
-    return destination === undefined
-      ? []
-      : [{ origin: "internet", address: PUBLIC_ADDRESS, via, destination }];
-  });
+  const fromInternet = internetVisitors(own.filter(({ name }) => uplinks.includes(name)));
   const fromLan = own.flatMap(({ name: via, address: destination, cidr = "" }): Visitor[] => {
     const prefixBits = Number(cidr.split("/")[1]);
-    const isLan = isPrivate(destination) && prefixBits <= MAX_LAN_PREFIX;
+    const isLan = isPrivateAddress(destination) && prefixBits <= MAX_LAN_PREFIX;
     return isLan ? [{ origin: "lan", address: neighborOf(destination, prefixBits), via, destination }] : [];
   });
   return [...fromInternet, ...fromLan];
+}
+
+/** Returns a client from the internet for each of the interfaces, and for each IP version that it has. */
+export function internetVisitors(interfaces: Site["interfaces"]): Visitor[] {
+  const groups = Map.groupBy(interfaces, ({ name, address }) => `${name} ${isIPv6(address)}`);
+  return Array.from(groups.values(), (group): Visitor => {
+    const { name: via, address: destination } = group.find(({ address }) => !isPrivateAddress(address)) ??
+      group[0];
+    const address = isIPv6(destination) ? PUBLIC_IPV6_ADDRESS : PUBLIC_ADDRESS;
+    return { origin: "internet", address, via, destination };
+  });
 }
 
 /**
@@ -59,7 +64,7 @@ export function visitOf(
 ): Connection {
   return {
     need: origin,
-    family: "ip",
+    family: isIPv6(address) ? "ip6" : "ip",
     protocol,
     port,
     lastPort,
@@ -94,10 +99,6 @@ export function forwardedVisitOf(
  */
 export function isForVisitors({ need }: { need: string }): boolean {
   return Object.hasOwn(VISITOR_NEEDS, need);
-}
-
-function isPrivate(address: string): boolean {
-  return PRIVATE_IPV4_NETWORKS.some((network) => isIn(address, network));
 }
 
 /**

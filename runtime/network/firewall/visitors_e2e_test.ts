@@ -136,13 +136,13 @@ Deno.test("the comparison with Docker names the visitors whom the kernel treats 
     "ip address add 172.18.0.2/16 dev eth0; ip link set eth0 up; ip route add default via 172.18.0.1",
   );
   using _server = prober.within(container.netnsPath, () => Deno.listen({ port: 80 }));
-  const target = { bridge: "br-1", address: "172.18.0.2", port: 80 };
+  const link = { bridge: "br-1", address: "172.18.0.2" };
   for (const [name, [script, before, after]] of Object.entries(MIGRATIONS)) {
     await t.step(name, async () => {
       await sh(node, `nft flush ruleset; ${DOCKER}; ${script}`);
       assert.deepEqual(await dropped(before), before);
       const firewall = await readFirewall({ run: node.runCommand });
-      const { closed, opened } = comparePublishedPort({ ...PORT, target }, {
+      const { closed, opened } = comparePublishedPort({ ...PORT, containerPort: 80, link }, {
         ...SITE,
         firewall,
         workload: "10.48.0.2",

@@ -115,7 +115,7 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
 
   for (
     const [hook, match, named] of [
-      ...PORTS.map(([match, named]) => ["input", match, named] as const),
+      ...PORTS.slice(0, -1).map(([match, named]) => ["input", match, named] as const),
       ...RULES,
     ]
   ) {
@@ -172,6 +172,22 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
     });
   }
 
+  await row("a port that the service's node closes is closed on all nodes, until up opens it", async () => {
+    {
+      await using _ = await withFirewall(
+        n2,
+        "chain input { type filter hook input priority 0; tcp dport 8080 drop; }",
+      );
+      assert.match((await n1.cli(["check"])).out, /the firewall of n2 closes port 8080 of web/);
+      assert.match((await deploy()).err, /port 8080 of web is closed to public addresses on all nodes/);
+      await assertClean(n1);
+      const visit = () => outside.run("curl", "-s", "--noproxy", "*", "-m", "2", `${ROUTED.address(1)}:8080`);
+      await until("n1 drops the visitor", () => visit().then(() => false, () => true));
+    }
+    await deploy();
+    await works();
+  });
+
   await row("deploy names the chains of a usual nftables.conf", async () => {
     await using _ = await withFirewall(
       n2,
@@ -181,6 +197,8 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
     const { err } = await deploy();
     assert.match(err, /^warning: the firewall of n2: chain "forward" of nftables table "inet filter" drops/m);
     await n2.host.run("sh", "-ec", err.match(/^ {4}\S.*/gm)!.join("\n"));
+    await n2.host.run("nft", "add rule inet filter input tcp dport 8080-8082 accept");
+    await deploy();
     await works();
     assert.doesNotMatch((await deploy()).err, /firewall/);
   });

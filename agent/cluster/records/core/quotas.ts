@@ -57,6 +57,7 @@ export const QUOTAS = {
       "failback",
       "home",
       "moved-away",
+      "port-access",
       "read-folder",
     ],
     limit: { size: 131_072, bytes: 32 * MIB },

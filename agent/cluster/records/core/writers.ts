@@ -47,6 +47,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "moved-away",
     "offsite/progress",
     "offsite/recovery",
+    "port-access",
     "proxy",
     "node-addresses",
     "read-folder",

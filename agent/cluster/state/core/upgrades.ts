@@ -11,6 +11,8 @@ export const KEEPS_NAMED_VOLUMES_LEVEL = 2;
 export const PRIVATE_URLS_LEVEL = 2;
 /** The feature level from which a node encrypts the labels in its state, and decrypts those of others. */
 export const SEALED_LABELS_LEVEL = 2;
+/** The feature level from which a node keeps closed ports closed to public addresses. */
+export const CLOSED_PORTS_LEVEL = 2;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

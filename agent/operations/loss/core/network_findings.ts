@@ -10,6 +10,7 @@ import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
 import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
+import { intendedDrops } from "./ports/closed_ports.ts";
 import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
 /**
@@ -49,7 +50,8 @@ type Cause = readonly [NodeInfo, Block];
  */
 export function networkFindings(snapshot: Snapshot): Finding[] {
   const nodes = [...snapshot.nodes.values()];
-  const all = failuresOf(snapshot);
+  const isIntended = intendedDrops(snapshot);
+  const all = failuresOf(snapshot).filter((failure) => !isIntended(failure.to, failure));
   const causes = new Map(all.map((failure) => [failure, causesOf(failure)]));
   const dead = deadNodes(all);
   const failures = all.filter((failure) =>
@@ -68,8 +70,8 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
       firewallFindings(
         node,
         (block) =>
-          blamed.has(block) || isForVisitors(block) ||
-          block.certainty === "all" && !isRefuted(block, node, nodes),
+          !isIntended(node, block) && (blamed.has(block) || isForVisitors(block) ||
+            block.certainty === "all" && !isRefuted(block, node, nodes)),
       )
     ),
     ...alike.values().map((group) => failureFinding(group, group.flatMap((failure) => causes.get(failure)!))),

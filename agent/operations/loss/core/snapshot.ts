@@ -18,6 +18,7 @@ import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { type NodeReach, reachOf } from "../../../storage/volumes/core/node_reach.ts";
 import type { Home } from "../../../storage/volumes/home_node_records.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
+import type { PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";
 import type { Condition } from "../../../cluster/state/core/liveness/conditions.ts";
@@ -49,6 +50,8 @@ export interface Snapshot {
    * them.
    */
   downApplications?: ReadonlyMap<string, readonly { id: string; name: string }[]>;
+  /** Which ports are closed to public addresses. */
+  portAccess?: readonly PortAccess[];
   /** The home node of each application, to which its services fail back. Absent if no application has one. */
   homes?: readonly (Pick<Home, "application" | "nodeId" | "isLost" | "groups"> & {
     project?: { folder: string };

@@ -57,6 +57,7 @@ export class ChangeApplier {
       const plan = await this.#drafter.plan(draft, options);
       const { revision, key, contents } = draft;
       if (!draft.isNew) {
+        await this.#recordPorts(draft, options);
         if (!options.isDryRun) isChanged = await this.#storeWithoutRevision(draft, options);
         return { plan, revision: key };
       }
@@ -72,6 +73,7 @@ export class ChangeApplier {
         ? new AppCopies(name, this.#options).conversions(revision)
         : [];
       if (conversions.length > 0) return { plan, revision: key, conversions };
+      await this.#recordPorts(draft, options);
       if (options.isDryRun) return { plan, revision: key };
       for (const group of left) await leftVolumes.bring(group, options);
       isChanged = true;
@@ -80,6 +82,15 @@ export class ChangeApplier {
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
     }
+  }
+
+  /** Records which ports of the deployed services are closed to public addresses. Other changes keep that. */
+  async #recordPorts({ name, key, revision, asked }: Draft, options: ApplyOptions): Promise<void> {
+    if (asked.deployed === undefined) return;
+    const services = revision.services.map(({ service }) => service!)
+      .filter((service) => !service.isDisabled && (asked.isChosen?.(service.name) ?? true));
+    const closedInDocker = options.takeOver?.closedPorts;
+    await this.#options.portAccess.deploying(name, { ...options, services, revision: key, closedInDocker });
   }
 
   /** Throws `precondition` if a change would start replicas without volumes that their service refers to. */

@@ -13,6 +13,7 @@ import type { MountSources } from "../../../../proto/gen/hypercore/v1/origin_pb.
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { PortAccessRecorder } from "../../../network/ports/access/recorder.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
 import type { Scope } from "../../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../../cluster/secrets/workload_secrets.ts";
@@ -63,6 +64,7 @@ export interface AppChangesOptions
   dataHistory: Pick<DataHistory, "check" | "note">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring" | "isInPlace">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
+  portAccess: Pick<PortAccessRecorder, "deploying">;
   nodeId: string;
   nodeName: string;
   newId: () => string;

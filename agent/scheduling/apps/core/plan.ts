@@ -64,6 +64,7 @@ function actionOf(
       "is_listed",
       "nodes",
       "private_labels",
+      "public_ports",
       "pull_policy",
       "pull_refresh_seconds",
       "start_first",

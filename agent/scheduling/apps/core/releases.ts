@@ -202,7 +202,7 @@ export function allDependencies(services: readonly Service[], name: string): Dep
 export function isSameTemplate(before: Service, after: Service): boolean {
   const known = before.template!;
   const imageDigest = after.template!.imageDigest || known.imageDigest;
-  const next = { ...after.template!, imageDigest, backup: known.backup };
+  const next = { ...after.template!, imageDigest, backup: known.backup, publicPorts: known.publicPorts };
   return before.sticky === after.sticky && before.isGlobal === after.isGlobal &&
     equals(VmSpawnRequestSchema, known, next);
 }

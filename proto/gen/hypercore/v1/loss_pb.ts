@@ -197,7 +197,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
    * the problem, for example "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
    * "restore", "volume", "data", "folder", "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule",
-   * "settings", "suspended", "limit", "missing", "url", "revoked" or "policy".
+   * "closed", "settings", "suspended", "limit", "missing", "url", "revoked" or "policy".
    *
    * @generated from field: string topic = 2;
    */

@@ -20,7 +20,9 @@ import {
 } from "../../../../../runtime/network/firewall/mod.ts";
 import { type MachinePorts, readMachinePorts } from "../../../../../runtime/network/probe/machine_ports.ts";
 import { realPath } from "../../../../compose/external_access.ts";
-import { formatLines } from "../../../../output/mod.ts";
+import { CommandError } from "../../../../exit.ts";
+import { formatLines, printable } from "../../../../output/mod.ts";
+import { versionInfo } from "../../../../version.ts";
 import type { Deployment } from "../../../apps/deployment/deployment.ts";
 import { rootAccess } from "../../../apps/deployment/root.ts";
 import type { Paragraph } from "../../../apps/deployment/question.ts";
@@ -41,6 +43,7 @@ import { mentionsAt, mentionsIn, settingsOf } from "./mentions.ts";
 import {
   forwardingsOf,
   linkOf,
+  openingProblem,
   type VisitorChanges,
   visitorChanges,
   visitorLines,
@@ -63,7 +66,8 @@ interface Migration extends Deployment {
 
 /**
  * Finds the network connections that would work differently after a migration from Docker. Returns them as a
- * paragraph for the confirmation prompt, and as an object for the `--json` result.
+ * paragraph for the confirmation prompt, and as an object for the `--json` result. Adds the ports that must
+ * stay closed to each plan's `takeOver`, and throws {@linkcode CommandError} if a port cannot stay closed.
  */
 export async function planReachability(
   plans: readonly MigrationContext[],
@@ -80,7 +84,7 @@ export async function planReachability(
     .catch(
       unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
     );
-  const firewall = isLocal ? await readFirewall().catch(unknown("the firewall", NO_FIREWALL)) : NO_FIREWALL;
+  const firewall = await readFirewall().catch(unknown("the firewall", NO_FIREWALL));
   // If the user lacks permission to read the node's subnet, use the default subnet. That is harmless: the
   // subnet is needed only to evaluate firewall rules, which this user cannot read either.
   const { subnet } = await subnetsInUse({ dataDir: migration.options.dataDir }).catch(() => ({
@@ -101,16 +105,23 @@ export async function planReachability(
     vanishingAddresses: migration.networks
       .filter((network) => !isLocal || migration.all.some(({ name }) => name === labelOf(network, "project")))
       .flatMap(({ IPAM }) => IPAM.Config ?? []).flatMap(({ Gateway }) => Gateway ?? []),
-    firewall,
+    firewall: isLocal ? firewall : NO_FIREWALL,
     workload,
   });
   const services = plans.flatMap(({ move }) => activeServices(move));
   const visitors = visitorChanges(services, {
     containers,
     firewall,
-    workload,
-    interfaces: isLocal ? machine.addresses : [],
+    workload: isLocal ? workload : undefined,
+    interfaces: machine.addresses,
   });
+  const problem = openingProblem(visitors);
+  if (problem !== undefined) throw new CommandError(`${migration.action}: ${problem}`);
+  if (visitors.kept.length > 0) await requireSameVersion(migration);
+  for (const { move } of plans) {
+    const own = visitors.kept.filter(({ service }) => move.application.services.includes(service));
+    move.takeOver.closedPorts = [...new Set(own.map(({ hostPorts }) => hostPorts))];
+  }
   const lines = [...unread, ...visitorLines(visitors), ...hostLossLines(losses)];
   return {
     paragraph: {
@@ -122,8 +133,18 @@ export async function planReachability(
   };
 }
 
+/** Throws if the agent may be too old to know which ports it must keep closed. */
+async function requireSameVersion({ api, action }: Migration): Promise<void> {
+  const agent = await api.client(NodeService).info({}).catch(api.failure(action));
+  const { version } = versionInfo();
+  if (agent.version === version) return;
+  throw new CommandError(printable(
+    `${action}: to keep ports closed, the agent needs this command's version ${version}, but it has ${agent.version}; first upgrade the older one`,
+  ));
+}
+
 function reachabilityJson(
-  { closed, opened }: VisitorChanges,
+  { closed, kept, opened }: VisitorChanges,
   { disallowed, blocks, unused, vanishing }: HostLosses,
 ) {
   return {
@@ -133,6 +154,7 @@ function reachabilityJson(
       lastPort,
       origin: need,
     })),
+    keptClosed: kept.map(({ protocol, port, lastPort }) => ({ protocol, port, lastPort })),
     openedToVisitors: opened,
     usedHostPorts: disallowed.map(({ service, port: { port }, place }) => ({ service, port, place })),
     otherHostPorts: unused.map(({ port }) => port),

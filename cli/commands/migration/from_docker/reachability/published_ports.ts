@@ -1,6 +1,12 @@
 /** Determines for which clients a migration from Docker closes or opens the published ports. Does no I/O. */
 
-import { hostPortsOf, tcpPort } from "../../../../../agent/spec/ports.ts";
+import {
+  exclusivePorts,
+  hostPortsText,
+  type PublishedMapping,
+  tcpPort,
+} from "../../../../../agent/spec/ports.ts";
+import { httpPortsOf } from "../../../../../agent/spec/routing.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   adviceFor,
@@ -26,7 +32,12 @@ export interface Forwarding {
 /** The published ports that a migration closes or opens to outside clients. */
 export interface VisitorChanges {
   closed: Block[];
+  /** Ports that rules for Docker close to the internet, and that the cluster keeps closed. */
+  kept: (OpenedPort & { service: Service; hostPorts: string })[];
+  /** Ports that rules for Docker close, and that the Compose files declare public. */
   opened: OpenedPort[];
+  /** Ports that rules for Docker close, and that the cluster cannot close: shared ones, or for the LAN. */
+  unkeepable: OpenedPort[];
 }
 
 /** Returns the ports that Docker has published for these containers. */
@@ -58,58 +69,82 @@ export function linkOf(
 /**
  * Finds out how a migration changes which outside clients can reach the published ports. Compares the
  * firewall's treatment of the Docker `containers` with that of the migrated services. `workload` is a sample
- * IPv4 address of a workload.
+ * IPv4 address of a workload, and is absent if the services will run on other machines.
  */
 export function visitorChanges(
   services: readonly Service[],
   { containers, ...machine }: {
-    workload: string;
+    workload?: string;
     containers: readonly DockerContainer[];
     firewall: Firewall;
     interfaces: Site["interfaces"];
   },
 ): VisitorChanges {
   const forwardings = forwardingsOf(containers);
-  const all = services.flatMap(({ template }) => {
-    const { publish, ports, ownPorts } = template!;
+  const changes: VisitorChanges = { closed: [], kept: [], opened: [], unkeepable: [] };
+  for (const service of services) {
+    const template = service.template!;
     // The cluster's proxy shares the ports 80 and 443 among all services. Count them as this project's ports
     // only if Docker published them for this project, for example for a Traefik container.
-    const proxied = Object.keys(ports).map(Number)
-      .filter((port) => ownPorts.includes(port) || forwardings.some(({ hostPort }) => hostPort === port));
-    return [...publish.map(hostPortsOf), ...proxied.map((port) => tcpPort(port))];
-  });
-  const changes = all.map(({ protocol, hostPort: port, count, hostAddress }) => {
-    const forwarding = forwardings.find((each) => each.protocol === protocol && each.hostPort === port);
-    const link = forwarding && linkOf(forwarding.container, machine.interfaces);
-    const target = link && { ...link, port: forwarding.containerPort };
-    return comparePublishedPort({ protocol, port, lastPort: port + count - 1, hostAddress, target }, machine);
-  });
-  return { closed: changes.flatMap(({ closed }) => closed), opened: changes.flatMap(({ opened }) => opened) };
+    const shared = Object.keys(httpPortsOf(template)).map(Number)
+      .filter((port) => !template.ownPorts.includes(port))
+      .flatMap((port) =>
+        forwardings.find(({ hostPort, protocol }) => hostPort === port && protocol === "tcp") ?? []
+      )
+      .map(({ hostPort, containerPort }): PublishedMapping => ({ ...tcpPort(hostPort), containerPort }));
+    for (const ports of [...exclusivePorts(template), ...shared]) {
+      const { protocol, hostPort: port, count } = ports;
+      const forwarding = forwardings.find((each) => each.protocol === protocol && each.hostPort === port);
+      const link = forwarding && linkOf(forwarding.container, machine.interfaces);
+      const { closed, opened } = comparePublishedPort(
+        { ...ports, port, lastPort: port + count - 1, link },
+        machine,
+      );
+      const hostPorts = hostPortsText(ports);
+      changes.closed.push(...closed);
+      for (const each of opened) {
+        if (template.publicPorts.includes(hostPorts)) changes.opened.push(each);
+        else if (each.origin === "lan" || shared.includes(ports)) changes.unkeepable.push(each);
+        else changes.kept.push({ ...each, service, hostPorts });
+      }
+    }
+  }
+  return changes;
 }
 
 /**
  * Returns the plan's lines about published ports that close or open. Lines that begin with `!` need consent.
  */
-export function visitorLines({ closed, opened }: VisitorChanges): string[] {
-  const sentences = (changes: readonly OpenedPort[], state: string) =>
-    Array.from(Map.groupBy(changes, portsText), ([ports, group]) => {
-      const origins = new Set(group.map(({ origin }) => ORIGINS[origin]));
-      return `! ${ports} ${state} to visitors from ${[...origins].join(" and ")}`;
-    });
+export function visitorLines({ closed, kept, opened }: VisitorChanges): string[] {
   const closedPorts = closed.map((block) => ({ ...block, origin: block.need as OpenedPort["origin"] }));
   return [
-    ...sentences(closedPorts, "will be closed"),
+    ...sentences(closedPorts, "will be closed").map((text) => `! ${text}`),
     ...adviceFor(closed).flatMap(({ where, rest, commands }) => [
       `  Workloads are subject to ${where}, which Docker's published ports bypass.`,
       `  To keep them open, first run this as root${rest && `, and ${rest}`}:`,
       ...commands.map((command) => `    ${command}`),
     ]),
-    ...sentences(opened, "may become open"),
-    ...opened.length === 0 ? [] : [
-      "  The firewall drops these visitors only among forwarded packets, such as in DOCKER-USER. Such rules do not reliably apply to workloads.",
-      '  To keep them out, first drop them in the input chain too, or publish the port only on loopback ("127.0.0.1:8080:80").',
+    ...sentences(kept, "stays closed").map((text) => `! ${text}, on all nodes and without exceptions`),
+    ...kept.length === 0 ? [] : [
+      "  The firewall drops these visitors with rules for Docker, such as in DOCKER-USER. To admit some public addresses, first put such rules into the input chain.",
     ],
+    ...sentences(opened, "is declared public, and may become open").map((text) => `! ${text}`),
   ];
+}
+
+/** Returns why a migration must be rejected because it would open a port; undefined if it would not. */
+export function openingProblem({ unkeepable }: VisitorChanges): string | undefined {
+  if (unkeepable.length === 0) return undefined;
+  return `${sentences(unkeepable, "would become open").join(", and ")}. ` +
+    "The firewall drops these visitors only with rules for Docker, such as in DOCKER-USER, which do not reliably apply to workloads. " +
+    'First drop them in the input chain, publish the port only on loopback ("127.0.0.1:8080:80"), or remove those rules';
+}
+
+function sentences(changes: readonly OpenedPort[], state: string): string[] {
+  return Array.from(Map.groupBy(changes, portsText), ([ports, group]) => {
+    const origins = new Set(group.map(({ origin }) => ORIGINS[origin]));
+    return `${ports} ${state} to visitors from ${[...origins].join(" and ")}`;
+  });
 }
 
 /** Returns a text such as `TCP port 80`. */
