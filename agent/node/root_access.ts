@@ -16,11 +16,12 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { ManagedDirectoryConsent } from "../../runtime/managed_directories/consent.ts";
 import { leadsTo, mountsOfManagedDirectory } from "../../runtime/managed_directories/layers.ts";
 import { deleteOldDirectory, findOldDirectories } from "../../runtime/managed_directories/old_directories.ts";
-import { ManagedDirectoryTransitions, type Remains } from "../../runtime/managed_directories/transitions.ts";
+import { ManagedDirectoryTransitions } from "../../runtime/managed_directories/transitions.ts";
 import {
   locationOf,
   type ManagedDirectory,
   ManagedDirectoryStore,
+  type Remains,
   type VolumeAtPath,
 } from "../../runtime/managed_directories/store.ts";
 import { type Destination, PlainCopy } from "../../runtime/managed_directories/plain_copy.ts";

@@ -3,12 +3,11 @@ import { exists, ignoreMissing } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
-import { locationOf, type ManagedDirectory, type ManagedDirectoryStore, type VolumeAtPath } from "./store.ts";
+import { locationOf, type ManagedDirectoryStore, type VolumeAtPath } from "./store.ts";
 import { isOnNetwork } from "./systemd.ts";
 import { hasDiskAt } from "./layers.ts";
 import { ManagedMounts } from "./mod.ts";
 import { ManagedDirectoryTransitions } from "./transitions.ts";
-import { WriteBlocks } from "./write_block.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
@@ -49,13 +48,16 @@ export class ManagedDirectoryConsent {
    */
   async give(directories: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;
+    // A write block that is left over would pass for the owner's own immutable attributes.
+    const [problem] = await this.#transitions.completeEnds();
+    if (problem !== undefined) throw new RuntimeError("precondition", problem);
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();
     for (const { path, volume } of directories) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
-      const known = await this.#recover(id);
+      const known = await this.#transitions.recover(id);
       const reason = known?.isTaken &&
           (known.volume !== volume || locationOf(known) !== path)
         ? `it shows volume "${known.volume}" at ${
@@ -68,7 +70,7 @@ export class ManagedDirectoryConsent {
         throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
       if (known?.isTaken) continue;
-      await this.#removeWriteBlock(known);
+      if (known?.writeBlock !== undefined) await this.#transitions.withdraw(known);
       const oldDirectory = {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
@@ -85,19 +87,13 @@ export class ManagedDirectoryConsent {
     return () => kept.disposeAsync();
   }
 
-  #recover(id: string): Promise<ManagedDirectory | undefined> {
-    return new ManagedDirectoryTransitions(new ManagedMounts(this.store.dataDir)).recover(id);
+  get #transitions(): ManagedDirectoryTransitions {
+    return new ManagedDirectoryTransitions(new ManagedMounts(this.store.dataDir));
   }
 
   async #withdraw(id: string): Promise<void> {
     using _lock = await this.store.lock(id);
-    const managed = await this.#recover(id);
-    if (managed?.isTaken) return;
-    await this.#removeWriteBlock(managed);
-    await this.store.remove(id);
-  }
-
-  async #removeWriteBlock(managed: ManagedDirectory | undefined): Promise<void> {
-    if (managed !== undefined) await new WriteBlocks(new ManagedMounts(this.store.dataDir)).remove(managed);
+    const managed = await this.#transitions.recover(id);
+    if (managed !== undefined && !managed.isTaken) await this.#transitions.withdraw(managed);
   }
 }

@@ -8,27 +8,35 @@ $/ = $\ = "\0";
 
 my $status = "\0" x 256;
 
-# Returns a file's type (d, f, or o for others), whether it is immutable, a word that changes with each edit, its
+# Returns a file's type (d, f, or o for others), whether it is immutable (undef if statx does not tell), a word that changes with each edit, its
 # ctime as find(1) prints it, its mtime, and its identity if it has several names. The word ignores what the eviction of shells
 # changes: the ctime, and a directory's size and mtime.
 sub inspect {
   my ($path) = @_;
-  my ($at_cwd, $no_follow, $basic_fields, $immutable) = (-100, 0x100, 0x7ff, 0x10);
+  my ($at_cwd, $no_follow, $basic_fields) = (-100, 0x100, 0x7ff);
   if (syscall($statx + 0, $at_cwd, $path, $no_follow, $basic_fields, $status) < 0) {
     return $! == 2 ? "" : die "$path: $!\n"; # 2 is ENOENT
   }
-  my ($attributes, $links, $uid, $gid, $mode, $inode, $size, $seconds, $nanoseconds, $mtime, $device) =
-    unpack '@8 Q @16 L L L S @32 Q Q @96 q L @112 H24 @136 Q', $status;
+  my ($attributes, $links, $uid, $gid, $mode, $inode, $size, $known, $seconds, $nanoseconds, $mtime, $device) =
+    unpack '@8 Q @16 L L L S @32 Q Q @56 Q @96 q L @112 H24 @136 Q', $status;
   my $type = S_ISDIR($mode) ? "d" : S_ISREG($mode) ? "f" : "o";
   my $state = $type eq "d" ? "d,$uid,$gid,$mode" : "f,$uid,$gid,$mode,$size,$mtime";
   my $ctime = sprintf "%d.%09d0", $seconds, $nanoseconds;
-  return ($type, $attributes & $immutable, $state, $ctime, $mtime, $type eq "f" && $links > 1 && "$device,$inode");
+  my $is_immutable = $known & $immutable ? $attributes & $immutable : undef;
+  return ($type, $is_immutable, $state, $ctime, $mtime, $type eq "f" && $links > 1 && "$device,$inode");
+}
+
+# Returns a file's type, and whether it is immutable. A file system may have the attribute, but omit it in statx.
+sub inspect_attribute {
+  my ($path) = @_;
+  my ($type, $is_immutable) = inspect($path);
+  return ($type, $is_immutable // (($type eq "d" || $type eq "f") && is_immutable($path)));
 }
 
 my %actions = (
   find => sub {
     walk(".", sub {
-      my ($type, $is_immutable) = inspect($_[0]);
+      my ($type, $is_immutable) = inspect_attribute($_[0]);
       print $_[0] if $is_immutable;
       return $type eq "d";
     });
@@ -51,13 +59,13 @@ my %actions = (
   thaw => sub {
     my %kept = map { chomp; $_ => 1 } <STDIN>;
     my $error;
+    my $clear = sub { $kept{$_[0]} or defined set_immutable($_[0], 0) or $error //= "$_[0]: $!\n" };
+    # A directory is thawed after its entries. Otherwise a program could rename it, and they would stay frozen.
     walk(".", sub {
-      my ($type, $is_immutable) = inspect($_[0]);
-      if ($is_immutable && !$kept{$_[0]}) {
-        defined set_immutable($_[0], 0) or $error //= "$_[0]: $!\n";
-      }
+      my ($type, $is_immutable) = inspect_attribute($_[0]);
+      $clear->($_[0]) if $is_immutable && $type ne "d";
       return $type eq "d";
-    });
+    }, $clear);
     die $error if $error;
   },
   compare => sub {

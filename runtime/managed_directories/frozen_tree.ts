@@ -8,6 +8,7 @@
 import { Buffer } from "node:buffer";
 import { buffer } from "node:stream/consumers";
 import type { ForeignFile } from "../files/foreign_trees.ts";
+import { syncFileSystem } from "../lib/files.ts";
 import { FREEZING_PROCESS } from "../volumes/change_watch.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import type { FormerCtimes } from "../volumes/rsync.ts";
@@ -33,9 +34,13 @@ export function freeze(tree: ForeignFile): Promise<Uint8Array> {
   return run("freeze", { tree });
 }
 
-/** Clears the immutable attribute everywhere but at the paths in `kept`. */
+/**
+ * Clears the immutable attribute everywhere but at the paths in `kept`. That is durable, because the record of
+ * the write block, which is deleted next, may be on another disk.
+ */
 export async function thaw(tree: ForeignFile, kept: readonly string[]): Promise<void> {
   await run("thaw", { tree, input: Buffer.from(kept.map((path) => `${path}\0`).join(""), "latin1") });
+  await syncFileSystem(tree.path, new AbortController().signal);
 }
 
 /** Returns how a tree differs from the listing that {@linkcode freeze} has made. */

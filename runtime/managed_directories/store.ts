@@ -89,6 +89,20 @@ export interface FrozenDirectory {
 }
 
 /**
+ * What is left at a path when it stops being a managed directory: the directory that was there before the
+ * conversion, or nothing. If the path is a mount point, it always gets its old content back.
+ */
+export type Remains = "original" | "nothing";
+
+/** A managed directory that has ended while the disk with its write block was not mounted. */
+export interface PostponedEnd {
+  managed: ManagedDirectory;
+  remains: Remains;
+  /** Path of the file that stores this. */
+  file: string;
+}
+
+/**
  * Stores the managed directories of a node, as one file each in the data directory. Only a command run by
  * root adds one; see docs/trust.md.
  */
@@ -107,7 +121,7 @@ export class ManagedDirectoryStore {
 
   /** Returns all managed directories, ordered by path. */
   async list(): Promise<ManagedDirectory[]> {
-    const entries = await Array.fromAsync(Deno.readDir(this.#dir)).catch(ignoreMissing) ?? [];
+    const entries = await this.#entries();
     const ids = entries.flatMap(({ name }) => /^(\w+)\.json$/.exec(name)?.[1] ?? []);
     const managedDirectories = await Promise.all(ids.map((id) => this.get(id)));
     return managedDirectories.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
@@ -132,6 +146,34 @@ export class ManagedDirectoryStore {
     await removeAll(`${this.#dir}/${id}.json`);
     await removeAll(this.editList(id));
     await removeAll(this.listing(id));
+    await syncDirectory(this.#dir);
+  }
+
+  /**
+   * Turns the stored state of a managed directory into a {@linkcode PostponedEnd}. That is a rename, because the
+   * disk may be full. The caller must hold the directory's lock.
+   */
+  async postponeEnd(id: string, remains: Remains): Promise<void> {
+    await Deno.rename(
+      `${this.#dir}/${id}.json`,
+      `${this.#dir}/${id}.${crypto.randomUUID()}.${remains}.ended`,
+    );
+    await syncDirectory(this.#dir);
+  }
+
+  async postponedEnds(): Promise<PostponedEnd[]> {
+    const ends: PostponedEnd[] = [];
+    for (const { name } of await this.#entries()) {
+      const remains = /\.(original|nothing)\.ended$/.exec(name)?.[1] as Remains | undefined;
+      const file = `${this.#dir}/${name}`;
+      const text = remains && await readIfExists(file);
+      if (text !== undefined) ends.push({ managed: JSON.parse(text), remains: remains!, file });
+    }
+    return ends;
+  }
+
+  async removePostponedEnd({ file }: PostponedEnd): Promise<void> {
+    await removeAll(file);
     await syncDirectory(this.#dir);
   }
 
@@ -175,6 +217,10 @@ export class ManagedDirectoryStore {
     const file = await this.#openLock(id);
     if (await file.tryLock(true)) return file;
     file.close();
+  }
+
+  async #entries(): Promise<Deno.DirEntry[]> {
+    return await Array.fromAsync(Deno.readDir(this.#dir)).catch(ignoreMissing) ?? [];
   }
 
   async #openLock(id: string): Promise<Deno.FsFile> {

@@ -7,20 +7,14 @@ import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin, nameWithTime } from "../volumes/names.ts";
 import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
 import { isEmpty, ManagedMounts, refusal } from "./mod.ts";
-import { locationOf, type ManagedDirectory } from "./store.ts";
+import { locationOf, type ManagedDirectory, type PostponedEnd, type Remains } from "./store.ts";
 import { repairTree } from "./stale_shells.ts";
 import { WriteBlocks } from "./write_block.ts";
 
 /**
- * What is left at a path when it stops being a managed directory: the directory that was there before the
- * conversion, or nothing. If the path is a mount point, it always gets its old content back.
- */
-export type Remains = "original" | "nothing";
-
-/**
  * Converts ordinary directories to managed directories and back, with or without a running agent. A
  * directory's new path is stored before the rename, so {@linkcode recover} finds all files after a crash. The
- * caller must hold the managed directory's lock, except for {@linkcode end}.
+ * caller must hold the managed directory's lock, except for {@linkcode end} and {@linkcode completeEnds}.
  */
 export class ManagedDirectoryTransitions {
   readonly #mounts: ManagedMounts;
@@ -95,9 +89,10 @@ export class ManagedDirectoryTransitions {
     if (managed !== undefined && !managed.isTaken) await this.#untake(managed);
     if (managed?.successor === undefined) return managed;
     if (!await exists(dirname(locationOf(managed)))) throw refusal(managed, "its disk is not mounted");
-    await this.#blocks.remove(managed);
-    await this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor);
-    await store.remove(id);
+    await this.#drop(managed, {
+      remains: "nothing",
+      vacate: () => this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor),
+    });
   }
 
   /**
@@ -112,20 +107,64 @@ export class ManagedDirectoryTransitions {
   /**
    * Ends the management of a directory: unmounts its volume from the host path, and deletes the record of
    * root's consent. Does not copy the volume's files to the host path; `PlainCopy` does that. Idempotent, and
-   * needs no free space.
+   * needs no free space. If a write block is on a disk that is not mounted, {@linkcode completeEnds} does the
+   * rest later.
    */
   async end(id: string, remains: Remains): Promise<void> {
     const { store } = this.#mounts;
     using _lock = await store.lock(id);
     const managed = await this.recover(id);
-    if (managed !== undefined) await this.#blocks.remove(managed);
-    if (managed?.isTaken) {
-      if (remains === "original" && managed.original !== undefined) await this.#putBack(managed);
-      else await this.#vacate(managed);
-      // The disk below a managed mount point can be reached only now.
-      if (managed.isMountPoint) await this.#blocks.remove({ ...managed, isTaken: false });
+    if (managed === undefined) await store.remove(id);
+    else if (!managed.isTaken) await this.withdraw(managed);
+    else await this.#drop(managed, { remains, vacate: () => this.#leave(managed, remains) });
+  }
+
+  /** Like {@linkcode end}, for a recovered directory whose conversion has not begun. */
+  withdraw(managed: ManagedDirectory): Promise<void> {
+    return this.#drop(managed, { remains: "original" });
+  }
+
+  /** Completes the postponed ends whose disks are mounted again. Returns a message for each failure. */
+  async completeEnds(): Promise<string[]> {
+    const problems: string[] = [];
+    for (const end of await this.#mounts.store.postponedEnds()) {
+      await this.#complete(end).catch((error) =>
+        problems.push(`Cannot make "${end.managed.path}" writable again: ${reasonOf(error)}`)
+      );
     }
-    await store.remove(id);
+    return problems;
+  }
+
+  async #complete(end: PostponedEnd): Promise<void> {
+    const { store } = this.#mounts;
+    const { managed, remains } = end;
+    if (this.#blocks.isOutOfReach(exposed(managed))) return;
+    using _lock = await store.lock(managed.id);
+    if (!await exists(end.file) || !await this.#blocks.remove(exposed(managed))) return;
+    // A later conversion of the same path has the same id, and its mounts must stay.
+    const isPathFree = !(await store.get(managed.id))?.isTaken;
+    if (isPathFree && managed.original !== undefined && await exists(managed.original)) {
+      await this.#leave(managed, remains);
+    }
+    await store.removePostponedEnd(end);
+  }
+
+  /** Removes a managed directory's write block, calls `vacate`, and deletes its stored state. */
+  async #drop(
+    managed: ManagedDirectory,
+    { remains, vacate }: { remains: Remains; vacate?: () => Promise<void> },
+  ): Promise<void> {
+    const { store } = this.#mounts;
+    let isLifted = await this.#blocks.remove(managed);
+    await vacate?.();
+    if (managed.isMountPoint && !isLifted) isLifted = await this.#blocks.remove(exposed(managed));
+    if (!isLifted) await store.postponeEnd(managed.id, remains);
+    await store.remove(managed.id);
+  }
+
+  #leave(managed: ManagedDirectory, remains: Remains): Promise<void> {
+    const hasOriginal = remains === "original" && managed.original !== undefined;
+    return hasOriginal ? this.#putBack(managed) : this.#vacate(managed);
   }
 
   async #untake(managed: ManagedDirectory): Promise<void> {
@@ -173,17 +212,22 @@ export class ManagedDirectoryTransitions {
   }
 }
 
+/** Returns the state of a managed directory whose mounts are gone, so that the disk below them can be reached. */
+function exposed(managed: ManagedDirectory): ManagedDirectory {
+  return managed.isMountPoint ? { ...managed, isTaken: false } : managed;
+}
+
 /**
  * After a boot, mounts a placeholder on each managed directory on which every access fails, and restores
- * the write blocks of unfinished conversions. Needs no agent.
+ * the write blocks of unfinished conversions, or lifts those of ended ones. Needs no agent.
  * Skips directories at or below the paths in `except`. Returns a message for each failure. Idempotent.
  */
 export async function blockManagedDirectories(
   dataDir: string,
   { except = [] }: { except?: readonly string[] } = {},
 ): Promise<string[]> {
-  const problems: string[] = [];
   const mounts = new ManagedMounts(dataDir);
+  const problems = await new ManagedDirectoryTransitions(mounts).completeEnds();
   for (const stored of await mounts.store.list()) {
     if (except.some((each) => isWithin(locationOf(stored), each))) continue;
     try {

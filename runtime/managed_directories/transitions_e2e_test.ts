@@ -269,6 +269,75 @@ Deno.test("a write block is lifted once its disk is mounted again", async () => 
   assert.equal((await site.stored()).writeBlock, undefined);
 });
 
+Deno.test("an undo or a purge without the disk is completed once the disk is mounted again", async () => {
+  const cases = [[false, "original"], [true, "original"], [true, "nothing"]] as const;
+  for (const disk of ["disk", "disk/blog"]) {
+    for (const [isTaken, remains] of cases) {
+      await using site = await copiedProject(`mount -t tmpfs tmpfs ${disk}; mkdir -p disk/blog away`);
+      const { dir, store, transitions } = site;
+      await site.blocks.impose(site.pending);
+      if (isTaken) site.mounts.unblock(await site.take());
+      else site.blocks.uncover(site.path);
+      const { original } = await site.stored();
+      assert.equal(await shell(`cd "$1"; mount --move ${disk} away`, dir), "");
+      await transitions.end(site.pending.id, remains);
+      await site.restart();
+      assert.deepEqual(await store.list(), []);
+      await shell(`cd "$1"; mount --move away ${disk}; mount -o remount,bind,rw ${disk}`, dir);
+      await site.restart();
+      if (remains === "nothing" && original !== undefined) {
+        assert.equal(await shell('rm -r "$1"', original), "");
+        assert(!existsSync(site.path));
+      } else assert.equal(await site.sh(`touch new data/rows; ${FILES}`), AS_BEFORE, `${disk} ${isTaken}`);
+      assert.deepEqual(await store.postponedEnds(), []);
+    }
+  }
+});
+
+Deno.test("a new conversion neither forgets a write block on an absent disk, nor takes it for the owner's", async () => {
+  await using site = await copiedProject("mount -t tmpfs tmpfs disk; mkdir disk/blog away");
+  const give = () => new ManagedDirectoryConsent(site.store, "blog").give([site.pending]);
+  await site.blocks.impose(site.pending);
+  await shell('cd "$1"; umount disk/blog; mount --move disk away', site.dir);
+  await give();
+  await shell('cd "$1"; mount --move away disk', site.dir);
+  await give();
+  await site.blocks.impose(await site.stored());
+  assert.deepEqual((await site.stored()).writeBlock?.frozen?.kept, []);
+});
+
+Deno.test("a directory that is renamed as soon as it is thawed keeps no frozen file", async () => {
+  await using site = await copiedProject();
+  await site.sh("cd data; seq 5000 | xargs touch");
+  await using user = new OpenShell();
+  await user.run(`cd ${site.path}`);
+  await site.blocks.impose(site.pending);
+  const renamed = user.run(
+    `perl -e 'alarm 60; select undef, undef, undef, 0.001 until rename "data", "moved"'`,
+  );
+  await site.transitions.end(site.pending.id, "original");
+  assert.equal(await renamed, "");
+  assert.equal(await site.sh("rm -r moved 2>&1 | head -1"), "");
+});
+
+Deno.test("a file system that was mounted inside meanwhile prevents the write block", async () => {
+  await using site = await copiedProject();
+  await site.sh("mount -t tmpfs tmpfs data");
+  await assert.rejects(site.blocks.impose(site.pending), /a file system is mounted at .*data; unmount it/);
+  assert.equal(await site.sh("touch new data/new"), "");
+});
+
+Deno.test("the last copy has a write that came after the file's former ctime was listed", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir, { recursive: true }));
+  await shell('cd "$1"; mkdir source target; echo early >source/rows', dir);
+  using copy = new LiveCopy(`${dir}/source`, { target: `${dir}/target` });
+  await copy.prepare(signal);
+  await Deno.writeTextFile(`${dir}/source/rows`, "late\n", { append: true });
+  await copy.finish(signal, { formerCtimes: new Map([["rows", "1.0"]]) });
+  assert.equal(await Deno.readTextFile(`${dir}/target/rows`), "early\nlate\n");
+});
+
 Deno.test("a program that could still write prevents the write block, and is named", async () => {
   await using site = await copiedProject();
   await using user = new OpenShell();

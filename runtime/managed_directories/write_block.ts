@@ -17,7 +17,7 @@ import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, removeAll, writeAtomically } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";
-import { readWriteBlocks } from "../volumes/mount_table.ts";
+import { mountsAt, readWriteBlocks } from "../volumes/mount_table.ts";
 import type { FormerCtimes } from "../volumes/rsync.ts";
 import { editsSince, findImmutable, formerCtimesIn, freeze, thaw } from "./frozen_tree.ts";
 import { openMount } from "./layers.ts";
@@ -45,6 +45,9 @@ export class WriteBlocks {
     const { id, path } = managed;
     const { store } = this.#mounts;
     if (this.#isComplete(managed, path)) return;
+    // The files of that file system would stay frozen if it were unmounted.
+    const inner = mountsAt(path).at(1);
+    if (inner !== undefined) throw refusal(path, `a file system is mounted at ${inner.path}; unmount it`);
     const awaitWriters = () => retry(() => requireNoWriters(path), CLOSING);
     await this.lift((await store.get(id))!);
     await awaitWriters();
@@ -70,26 +73,30 @@ export class WriteBlocks {
    * block stays stored, because immutable attributes outlast a reboot and must be cleared later.
    */
   async lift(managed: ManagedDirectory): Promise<void> {
-    const { writeBlock, isTaken, original } = managed;
-    if (writeBlock === undefined) return;
-    const isDeleted = isTaken && original !== undefined && existsSync(dirname(dirname(original)));
-    if (await this.remove(managed) || isDeleted) await this.#forget(managed);
+    if (managed.writeBlock !== undefined && await this.remove(managed)) await this.#forget(managed);
+  }
+
+  /** Returns whether a directory has a write block that cannot be lifted now, because its disk is not mounted. */
+  isOutOfReach(managed: ManagedDirectory): boolean {
+    return this.#locate(managed) === undefined && mayBeBlocked(managed);
   }
 
   /** Like {@linkcode lift}, for the disk that is hidden below a managed mount point. */
   async liftBelow(managed: ManagedDirectory, disk: ForeignFile): Promise<void> {
     if (managed.writeBlock?.frozen === undefined) return;
+    const isMounted = (await Deno.stat(disk.path)).ino === managed.writeBlock.frozen.inode;
+    if (!isMounted) return;
     await thaw(disk, managed.writeBlock.frozen.kept);
     await this.#forget(managed);
   }
 
   /**
-   * Makes the directory writable again, wherever it is now. Returns whether it was found. Stores nothing, and so
-   * needs no free space.
+   * Makes the directory writable again, wherever it is now. Returns false if it is out of reach. Stores nothing,
+   * and so needs no free space.
    */
   async remove(managed: ManagedDirectory): Promise<boolean> {
     const path = this.#locate(managed);
-    if (path === undefined) return false;
+    if (path === undefined) return !mayBeBlocked(managed);
     this.uncover(path);
     if (path === managed.original) await repairTree(path);
     const { frozen } = managed.writeBlock!;
@@ -219,6 +226,12 @@ export class WriteBlocks {
     const found = this.#mounts.calls.pathOfHandle(handle, { near: ancestor });
     return found !== undefined && isIt(found) ? found : undefined;
   }
+}
+
+/** Returns whether a directory that cannot be found may still have a write block, and was not just deleted. */
+function mayBeBlocked({ writeBlock, isTaken, original }: ManagedDirectory): boolean {
+  const isDeleted = isTaken && original !== undefined && existsSync(dirname(dirname(original)));
+  return writeBlock !== undefined && !isDeleted;
 }
 
 /** Returns the ctimes that a write block has overwritten in a directory, if the directory has a block. */

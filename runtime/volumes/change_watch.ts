@@ -11,7 +11,7 @@ const [FAN_MARK_ADD_FILESYSTEM, FAN_ONDIR, FAN_Q_OVERFLOW] = [0x101, 0x4000_0000
  * is FAN_MOVE, FAN_CREATE and FAN_DELETE.
  */
 const [MODIFIED, CLOSED, REPLACED] = [0x6, 0x8, 0x3c0];
-const FAN_ATTRIB = 0x4;
+const [FAN_MODIFY, FAN_ATTRIB] = [0x2, 0x4];
 const [INFO_TYPE_FID, INFO_TYPE_DFID_NAME] = [1, 2];
 const [AT_FDCWD, O_PATH, O_CLOEXEC, PATH_MAX] = [-100, 0o10000000, 0o2000000, 4_096];
 const [ENOENT, EAGAIN, ESTALE] = [2, 11, 116];
@@ -61,6 +61,8 @@ export interface Changes {
   directories: Set<string>;
 }
 
+type PathTest = (path: string) => boolean;
+
 /** Thrown if the fanotify events are not enough to determine all changes. */
 class UnknownChanges extends Error {}
 
@@ -102,9 +104,10 @@ export class ChangeWatch implements Disposable {
   /**
    * Stops the watch, and returns the changes since it started, or undefined if some may be unknown. All
    * writers must have exited, because a write to a memory-mapped file is reported only when the file is
-   * closed. File systems that are mounted inside the directory are not watched.
+   * closed. File systems that are mounted inside the directory are not watched. A file for which `isOnlyFrozen`
+   * returns true counts only if it was written, which a descriptor from before the freeze may still allow.
    */
-  async end(): Promise<Changes | undefined> {
+  async end({ isOnlyFrozen = () => false }: { isOnlyFrozen?: PathTest } = {}): Promise<Changes | undefined> {
     const isComplete = this.#read();
     const { wallMs, steadyMs } = this.#start;
     this.#stop();
@@ -113,7 +116,7 @@ export class ChangeWatch implements Disposable {
     if (!WATCHABLE.includes(mountsAt(await Deno.realPath(this.#path))[0]?.type)) return undefined;
     try {
       using root = await this.#open("openat", [AT_FDCWD, cString(`${this.#path}/.`), constants.O_RDONLY]);
-      return root && await this.#resolve(root.fd);
+      return root && await this.#resolve(root.fd, isOnlyFrozen);
     } catch (error) {
       if (!(error instanceof UnknownChanges)) throw error;
       return undefined;
@@ -181,7 +184,7 @@ export class ChangeWatch implements Disposable {
    * Converts the file handles in the collected fanotify events to current paths. Throws {@linkcode
    * UnknownChanges}.
    */
-  async #resolve(rootFd: number): Promise<Changes> {
+  async #resolve(rootFd: number, isOnlyFrozen: PathTest): Promise<Changes> {
     const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
     const root = this.#pathOf(rootFd);
     const isInside = (path: string) => `${path}/`.startsWith(`${root}/`);
@@ -216,7 +219,8 @@ export class ChangeWatch implements Disposable {
       // Give up on listing the changes if a changed file has several hard links, or if its path is unknown.
       // The kernel can resolve a file handle to a path only while that path is in its cache.
       if (nlink !== 1 || path === "/" || path.endsWith(" (deleted)")) throw new UnknownChanges();
-      if (isInside(path)) changes.files.add(path.slice(root.length));
+      const inner = path.slice(root.length);
+      if (isInside(path) && (mask & FAN_MODIFY || !isOnlyFrozen(inner))) changes.files.add(inner);
     }
     return changes;
   }

@@ -190,11 +190,10 @@ export class LiveCopy implements StagedCopy {
       ? new UnsyncedChanges(this.#target, { root: this.#root })
       : undefined;
     this.#isSynced = false;
-    const changes = (await this.#innerMounts()).length === 0 ? await watch?.end() : undefined;
     const { sinceMs } = this.#changed;
-    for (const path of changes?.files ?? []) {
-      if (isOnlyFrozen(path.slice(1), { formerCtimes, sinceMs })) changes!.files.delete(path);
-    }
+    const changes = (await this.#innerMounts()).length === 0
+      ? await watch?.end({ isOnlyFrozen: (path) => isOnlyFrozen(path.slice(1), { formerCtimes, sinceMs }) })
+      : undefined;
     const places = changes && await this.#copyChanges(changes, signal);
     if (places === undefined) {
       await this.#copyAll(passStart(), { formerCtimes, signal });

@@ -41,6 +41,7 @@ import type { ManagedDirectoryVolumes } from "../volumes/managed_directory_volum
 import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
 import { PlainCopy } from "../../../runtime/managed_directories/plain_copy.ts";
 import { evictShells } from "../../../runtime/managed_directories/stale_shells.ts";
+import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /**
@@ -52,6 +53,8 @@ const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
 const CLOSE_MS = 2_000;
 /** How long a restore waits for a managed directory to be mounted again, in milliseconds. */
 const REMOUNT_MS = 30_000;
+/** The key under which postponed ends take their turn and record their problem. No volume has this name. */
+const POSTPONED_ENDS = "postponed ends";
 
 export interface ManagedDirectoriesOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
   nodeName: string;
@@ -230,6 +233,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
             if (managed.writeBlock && !this.#turns.isBusy(managed.id)) await this.#finish(managed);
           });
         }
+        if (!this.#turns.isBusy(POSTPONED_ENDS)) void this.#completeEnds();
         await this.#publishing.run();
       } catch (error) {
         this.#options.log.warn("cannot report the state of the managed directories to the cluster", {
@@ -293,6 +297,19 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
         },
       );
     });
+  }
+
+  /** Lifts the write blocks on disks that were not mounted during an undo or a purge. Logs any error. */
+  async #completeEnds(): Promise<void> {
+    const { signal } = this.#closing;
+    const complete = () => new ManagedDirectoryTransitions(this.#mounts).completeEnds();
+    const problems = await this.#turns.run(POSTPONED_ENDS, complete, { signal })
+      .catch((error) => signal.aborted ? [] : [reasonOf(error)]);
+    const reason = problems.join("; ");
+    if (reason !== "" && reason !== this.#problems.get(POSTPONED_ENDS)) {
+      this.#options.log.warn("cannot lift the write block of a former managed directory", { reason });
+    }
+    this.#problems.set(POSTPONED_ENDS, reason);
   }
 
   async #publish(): Promise<void> {
