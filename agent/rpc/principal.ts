@@ -14,6 +14,8 @@ export interface Principal {
   scope?: string;
   /** Domains, ports and images that the workloads in the scope may use. If absent, none are granted. */
   grants?: Grants;
+  /** Set if a client with a scope may use the secrets, backups and volume exports in its scope. */
+  managesData?: true;
 }
 
 /**

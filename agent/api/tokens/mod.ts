@@ -49,7 +49,7 @@ export function openTokens(records: RecordStore): Tokens {
       methods: tokenService(tokens, key),
       access: {
         create: {
-          ...changes("admin", "name", "role", "scope", "domains", "ports", "images"),
+          ...changes("admin", "name", "role", "scope", "domains", "ports", "images", "managesData"),
           isOverridable: true,
           stores: "create the token",
         },
@@ -79,6 +79,8 @@ export interface NewToken extends Partial<Grants> {
    * gives access to all of them.
    */
   scope: string;
+  /** See {@linkcode Principal.managesData}. */
+  managesData?: boolean;
   /** Lifetime of the token, in milliseconds; 0 if it never expires. */
   ttlMs: number;
   createdBy: string;
@@ -107,14 +109,15 @@ export class ApiTokens {
     const given = parseToken(text);
     const known = given && this.#read(given.name);
     if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
-    const { name, role, scope, domains, ports, images } = known.token;
+    const { name, role, scope, domains, ports, images, managesData } = known.token;
     // Require the name inside the token's record to match the record's key. Otherwise a malicious agent could
     // make its own token impersonate another one, such as the administrator's token that stays valid when
     // that agent's node is revoked.
     if (name !== given!.name || RESERVED.includes(name)) return undefined;
     const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
     if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;
-    return scope === "" ? { name, role } : { name, role, scope, grants: { domains, ports, images } };
+    if (scope === "") return { name, role };
+    return { name, role, scope, grants: { domains, ports, images }, ...(managesData && { managesData }) };
   };
 
   /** Calls `changed` whenever a token is created, replaced or removed. Returns a function that removes the listener. */
@@ -141,7 +144,7 @@ export class ApiTokens {
   async create(options: NewToken): Promise<string> {
     checkNewToken(options);
     const grants = grantsOf(options);
-    const { name, role, scope, ttlMs, createdBy, pin } = options;
+    const { name, role, scope, managesData, ttlMs, createdBy, pin } = options;
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !this.#isExpired(before);
     if (isTaken) throw new RuntimeError("already-exists", `Cannot create token "${name}": it exists already`);
@@ -153,6 +156,7 @@ export class ApiTokens {
         role,
         scope,
         ...grants,
+        managesData,
         createdBy,
         createdAtMs: BigInt(nowMs),
         expiresAtMs: BigInt(ttlMs === 0 ? 0 : nowMs + ttlMs),

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/token.proto.
  */
 export const file_hypercore_v1_token: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSKnAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJIkkKC1Rva2VuUmVjb3JkEiUKBXRva2VuGAEgASgLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuEhMKC3NlY3JldF9oYXNoGAIgASgMIn8KEkNyZWF0ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBHJvbGUYAiABKAkSDQoFc2NvcGUYAyABKAkSDgoGdHRsX21zGAQgASgEEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJIiQKE0NyZWF0ZVRva2VuUmVzcG9uc2USDQoFdG9rZW4YASABKAkiEwoRTGlzdFRva2Vuc1JlcXVlc3QiPAoSTGlzdFRva2Vuc1Jlc3BvbnNlEiYKBnRva2VucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcGlUb2tlbiIiChJSZW1vdmVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCSIVChNSZW1vdmVUb2tlblJlc3BvbnNlIhYKFFJlcGxhY2VBcGlLZXlSZXF1ZXN0IiQKFVJlcGxhY2VBcGlLZXlSZXNwb25zZRILCgNwaW4YASABKAkyzgIKDFRva2VuU2VydmljZRJNCgZDcmVhdGUSIC5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZVRva2VuUmVzcG9uc2USSQoETGlzdBIfLmh5cGVyY29yZS52MS5MaXN0VG9rZW5zUmVxdWVzdBogLmh5cGVyY29yZS52MS5MaXN0VG9rZW5zUmVzcG9uc2USTQoGUmVtb3ZlEiAuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW1vdmVUb2tlblJlc3BvbnNlElUKClJlcGxhY2VLZXkSIi5oeXBlcmNvcmUudjEuUmVwbGFjZUFwaUtleVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuUmVwbGFjZUFwaUtleVJlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMieQoLVG9rZW5MaW1pdHMSEQoEY3B1cxgBIAEoAUgAiAEBEhkKDG1lbW9yeV9ieXRlcxgCIAEoBEgBiAEBEhUKCHJlcGxpY2FzGAMgASgNSAKIAQFCBwoFX2NwdXNCDwoNX21lbW9yeV9ieXRlc0ILCglfcmVwbGljYXMiSQoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwiwAEKEkNyZWF0ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBHJvbGUYAiABKAkSDQoFc2NvcGUYAyABKAkSDgoGdHRsX21zGAQgASgEEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMiJAoTQ3JlYXRlVG9rZW5SZXNwb25zZRINCgV0b2tlbhgBIAEoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIhUKE1JlbW92ZVRva2VuUmVzcG9uc2UiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLOAgoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJJCgRMaXN0Eh8uaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXNwb25zZRJNCgZSZW1vdmUSIC5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVzcG9uc2USVQoKUmVwbGFjZUtleRIiLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.ApiToken
@@ -78,6 +78,20 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
    * @generated from field: repeated string images = 12;
    */
   images: string[];
+
+  /**
+   * Whether the token may use the secrets, backups and volume exports in its scope.
+   *
+   * @generated from field: bool manages_data = 13;
+   */
+  managesData: boolean;
+
+  /**
+   * Limits of all workloads in the token's scope together. Absent if the token has none.
+   *
+   * @generated from field: hypercore.v1.TokenLimits limits = 14;
+   */
+  limits?: TokenLimits | undefined;
 };
 
 /**
@@ -86,6 +100,41 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
  */
 export const ApiTokenSchema: GenMessage<ApiToken> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_token, 0);
+
+/**
+ * Limits of all workloads in a scope together. A field that is absent or zero means no limit.
+ *
+ * @generated from message hypercore.v1.TokenLimits
+ */
+export type TokenLimits = Message<"hypercore.v1.TokenLimits"> & {
+  /**
+   * Sum of the workloads' CPU limits, in cores.
+   *
+   * @generated from field: optional double cpus = 1;
+   */
+  cpus?: number | undefined;
+
+  /**
+   * Sum of the workloads' memory limits.
+   *
+   * @generated from field: optional uint64 memory_bytes = 2;
+   */
+  memoryBytes?: bigint | undefined;
+
+  /**
+   * Number of replicas and single workloads.
+   *
+   * @generated from field: optional uint32 replicas = 3;
+   */
+  replicas?: number | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.TokenLimits.
+ * Use `create(TokenLimitsSchema)` to create a new message.
+ */
+export const TokenLimitsSchema: GenMessage<TokenLimits> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 1);
 
 /**
  * An API token as the cluster stores it, in the record api-token/NAME.
@@ -111,7 +160,7 @@ export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
  * Use `create(TokenRecordSchema)` to create a new message.
  */
 export const TokenRecordSchema: GenMessage<TokenRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 1);
+  messageDesc(file_hypercore_v1_token, 2);
 
 /**
  * @generated from message hypercore.v1.CreateTokenRequest
@@ -155,6 +204,18 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
    * @generated from field: repeated string images = 12;
    */
   images: string[];
+
+  /**
+   * As in ApiToken. Only for a token with a scope.
+   *
+   * @generated from field: bool manages_data = 13;
+   */
+  managesData: boolean;
+
+  /**
+   * @generated from field: hypercore.v1.TokenLimits limits = 14;
+   */
+  limits?: TokenLimits | undefined;
 };
 
 /**
@@ -162,7 +223,7 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
  * Use `create(CreateTokenRequestSchema)` to create a new message.
  */
 export const CreateTokenRequestSchema: GenMessage<CreateTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 2);
+  messageDesc(file_hypercore_v1_token, 3);
 
 /**
  * @generated from message hypercore.v1.CreateTokenResponse
@@ -182,7 +243,7 @@ export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & 
  * Use `create(CreateTokenResponseSchema)` to create a new message.
  */
 export const CreateTokenResponseSchema: GenMessage<CreateTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 3);
+  messageDesc(file_hypercore_v1_token, 4);
 
 /**
  * @generated from message hypercore.v1.ListTokensRequest
@@ -195,7 +256,7 @@ export type ListTokensRequest = Message<"hypercore.v1.ListTokensRequest"> & {
  * Use `create(ListTokensRequestSchema)` to create a new message.
  */
 export const ListTokensRequestSchema: GenMessage<ListTokensRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 4);
+  messageDesc(file_hypercore_v1_token, 5);
 
 /**
  * @generated from message hypercore.v1.ListTokensResponse
@@ -212,7 +273,7 @@ export type ListTokensResponse = Message<"hypercore.v1.ListTokensResponse"> & {
  * Use `create(ListTokensResponseSchema)` to create a new message.
  */
 export const ListTokensResponseSchema: GenMessage<ListTokensResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 5);
+  messageDesc(file_hypercore_v1_token, 6);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenRequest
@@ -229,7 +290,7 @@ export type RemoveTokenRequest = Message<"hypercore.v1.RemoveTokenRequest"> & {
  * Use `create(RemoveTokenRequestSchema)` to create a new message.
  */
 export const RemoveTokenRequestSchema: GenMessage<RemoveTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 6);
+  messageDesc(file_hypercore_v1_token, 7);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenResponse
@@ -242,7 +303,7 @@ export type RemoveTokenResponse = Message<"hypercore.v1.RemoveTokenResponse"> & 
  * Use `create(RemoveTokenResponseSchema)` to create a new message.
  */
 export const RemoveTokenResponseSchema: GenMessage<RemoveTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 7);
+  messageDesc(file_hypercore_v1_token, 8);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyRequest
@@ -255,7 +316,7 @@ export type ReplaceApiKeyRequest = Message<"hypercore.v1.ReplaceApiKeyRequest"> 
  * Use `create(ReplaceApiKeyRequestSchema)` to create a new message.
  */
 export const ReplaceApiKeyRequestSchema: GenMessage<ReplaceApiKeyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 8);
+  messageDesc(file_hypercore_v1_token, 9);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyResponse
@@ -274,7 +335,7 @@ export type ReplaceApiKeyResponse = Message<"hypercore.v1.ReplaceApiKeyResponse"
  * Use `create(ReplaceApiKeyResponseSchema)` to create a new message.
  */
 export const ReplaceApiKeyResponseSchema: GenMessage<ReplaceApiKeyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 9);
+  messageDesc(file_hypercore_v1_token, 10);
 
 /**
  * API tokens of persons and programs, valid on every node of the cluster.
