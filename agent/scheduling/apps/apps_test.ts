@@ -168,7 +168,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     garbage: garbageOf(store),
     store,
     locks: { take: granted },
-    core: { isStopped: () => false, replicas: () => [], hasMajority: true },
+    core: { isStopped: () => false, replicas: () => [], nodes: () => [], hasMajority: true },
     folders: { uses: () => [] },
     volumeRecords: {
       homes: { assigned() {}, async assign() {} },

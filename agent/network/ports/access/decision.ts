@@ -3,7 +3,10 @@
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { CLOSED_PORTS_LEVEL, featureLevelOf } from "../../../cluster/state/core/upgrades.ts";
 
-/** Key in `PortAccess.closed_by` for the rules that closed a port under Docker. */
+/**
+ * Key in `PortAccess.closed_by` for the rules that closed a port under Docker. Those rules vanish with Docker,
+ * so no node relies on them, and only a declaration that the port is public removes the entry.
+ */
 export const DOCKER = "docker";
 
 type ClosedBy = PortAccess["closedBy"];
@@ -23,7 +26,7 @@ export function closureOf({ closedBy }: Pick<PortAccess, "closedBy">): Closure {
  * so the exceptions in that firewall, such as an office's address, keep working there.
  */
 export function mustClose(access: Pick<PortAccess, "closedBy">, nodeId: string): boolean {
-  return (access.closedBy[nodeId] ?? Closure.NONE) < closureOf(access);
+  return DOCKER in access.closedBy || (access.closedBy[nodeId] ?? Closure.NONE) < closureOf(access);
 }
 
 /**
@@ -31,7 +34,7 @@ export function mustClose(access: Pick<PortAccess, "closedBy">, nodeId: string):
  * overlap it, and `readings` what the nodes that could be asked have responded.
  *
  * Only its own firewall withdraws a node's entry, so a deployment after a failover opens nothing. The entry
- * of a former member or of Docker stays until a member has closed the port as widely.
+ * of a former member stays until a member has closed the port as widely.
  */
 export function closedByAfter(
   before: readonly ClosedBy[],
@@ -40,6 +43,6 @@ export function closedByAfter(
   const earlier = before.flatMap((each) => Object.entries(each)).sort(([, a], [, b]) => a - b);
   const ofMembers = [...earlier, ...readings].filter(([id]) => isMember(id));
   const widest = Math.max(Closure.NONE, ...ofMembers.map(([, closure]) => closure));
-  const kept = earlier.filter(([id, closure]) => isMember(id) || closure > widest);
+  const kept = earlier.filter(([id, closure]) => isMember(id) || id === DOCKER || closure > widest);
   return Object.fromEntries([...new Map([...kept, ...readings])].filter(([, each]) => each !== Closure.NONE));
 }

@@ -15,13 +15,16 @@ Deno.test("only a node's own firewall withdraws its closure of a port", () => {
   assert.deepEqual(after({ n1: ALL }, { n1: IPV6, n2: ALL }), { n1: IPV6, n2: ALL });
 });
 
-Deno.test("the closure of a former node or of Docker stays until a member has it too", () => {
-  for (const former of ["gone", DOCKER]) {
-    assert.deepEqual(after({ [former]: ALL }, { n1: NONE }), { [former]: ALL });
-    assert.deepEqual(after({ [former]: ALL }, { n1: IPV6 }), { [former]: ALL, n1: IPV6 });
-    assert.deepEqual(after({ [former]: ALL }, { n1: ALL }), { n1: ALL });
-    assert.deepEqual(after({ [former]: ALL, n1: ALL }, { n1: NONE }), {});
-  }
+Deno.test("the closure of a former node stays until a member has it too", () => {
+  assert.deepEqual(after({ gone: ALL }, { n1: NONE }), { gone: ALL });
+  assert.deepEqual(after({ gone: ALL }, { n1: IPV6 }), { gone: ALL, n1: IPV6 });
+  assert.deepEqual(after({ gone: ALL }, { n1: ALL }), { n1: ALL });
+  assert.deepEqual(after({ gone: ALL, n1: ALL }, { n1: NONE }), {});
+});
+
+Deno.test("a port that Docker's rules closed does not depend on these rules", () => {
+  assert.ok(mustClose({ closedBy: { [DOCKER]: ALL, n1: ALL } }, "n1"));
+  assert.deepEqual(after({ [DOCKER]: ALL, n1: ALL }, { n1: NONE }), { [DOCKER]: ALL });
 });
 
 Deno.test("a node leaves a port to its firewall only if that closes it as widely", () => {

@@ -83,7 +83,7 @@ function stateOf(
   }
   if (access === undefined || closure === Closure.NONE) return undefined;
   const clients = closure === Closure.IPV6 ? "public IPv6 addresses" : "public addresses";
-  const closers = members.filter(({ id }) => access.closedBy[id] === closure);
+  const closers = members.filter(({ id }) => !mustClose(access, id));
   const former = DOCKER in access.closedBy ? "the firewall's rules for Docker" : "a former node's firewall";
   const cause = `${closers.length > 0 ? `the firewall of ${namesOf(closers)}` : former} closed it`;
   const outdated = members.filter(({ tags, isSelf, life }) =>

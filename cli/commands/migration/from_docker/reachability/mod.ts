@@ -8,6 +8,7 @@
 import { DEFAULT_SUBNET } from "../../../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../../../agent/cluster/subnets/own_subnet.ts";
 import { belongsToNode } from "../../../../../agent/spec/host/system_paths.ts";
+import { exclusivePorts, hostPortsText } from "../../../../../agent/spec/ports.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { NodeService } from "../../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { reasonOf } from "../../../../../runtime/lib/errors.ts";
@@ -84,7 +85,16 @@ export async function planReachability(
     .catch(
       unknown("the connections to this machine", { addresses: [], listeners: [], flows: [] } as MachinePorts),
     );
-  const firewall = await readFirewall().catch(unknown("the firewall", NO_FIREWALL));
+  const services = plans.flatMap(({ move }) => activeServices(move));
+  const firewall = await readFirewall().catch((error) => {
+    if (!services.some(hasUndeclaredPort)) return unknown("the firewall", NO_FIREWALL)(error);
+    throw new CommandError(
+      `${migration.action}: a published port could become open, because the firewall's rules for Docker are unknown ` +
+        `(${printable(reasonOf(error))}); run the command as root`,
+      1,
+      { cause: error },
+    );
+  });
   // If the user lacks permission to read the node's subnet, use the default subnet. That is harmless: the
   // subnet is needed only to evaluate firewall rules, which this user cannot read either.
   const { subnet } = await subnetsInUse({ dataDir: migration.options.dataDir }).catch(() => ({
@@ -108,7 +118,6 @@ export async function planReachability(
     firewall: isLocal ? firewall : NO_FIREWALL,
     workload,
   });
-  const services = plans.flatMap(({ move }) => activeServices(move));
   const visitors = visitorChanges(services, {
     containers,
     firewall,
@@ -165,6 +174,11 @@ function reachabilityJson(
 
 function activeServices({ application }: MigrationPlan): Service[] {
   return application.services.filter(({ isDisabled }) => !isDisabled);
+}
+
+/** Whether a service has a port that other machines may reach, and that is not declared public. */
+function hasUndeclaredPort({ template }: Service): boolean {
+  return exclusivePorts(template!).some((ports) => !template!.publicPorts.includes(hostPortsText(ports)));
 }
 
 /** Whether the firewall rules for workloads will apply to a service's connections to this machine. */
