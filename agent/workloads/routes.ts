@@ -25,6 +25,8 @@ export interface WorkloadPorts {
    * that could not be opened.
    */
   apply(table: PortTable): Promise<PortFailure[]>;
+  /** Whether the next {@linkcode apply} closes a port of the HTTP proxy to public addresses. */
+  readonly closesHttpPort: boolean;
   /** Throws if the agent or another program is using one of the ports. */
   check(ports: readonly PublishedMapping[]): Promise<void>;
   /** Reports whether the proxy listens on a port for a workload that publishes it. */
@@ -35,7 +37,7 @@ export interface WorkloadPorts {
 
 export interface RouteSyncOptions {
   proxy: Pick<Proxy, "update">;
-  ports: Pick<WorkloadPorts, "apply" | "isOpen" | "reservedAmong">;
+  ports: Pick<WorkloadPorts, "apply" | "closesHttpPort" | "isOpen" | "reservedAmong">;
   /** Returns what has changed in the proxy's tables since the last call. */
   routes: () => RouteUpdate;
   /** Starts a timer. Returns a function that cancels it. */
@@ -91,16 +93,15 @@ export class RouteSync implements AsyncDisposable {
       const reserved = ports.reservedAmong(httpPorts);
       for (const { hostPort } of reserved) httpPorts.delete(hostPort);
       const options = { isInternal, closedPorts: reserved.map(({ hostPort }) => hostPort) };
+      const table = { served: isInternal ? undefined : served, publishers, httpPorts, workloads };
+      // Close the port before the proxy listens on it. A failure must not lose the incremental route changes,
+      // and the second call reports it.
+      if (ports.closesHttpPort) await Promise.allSettled([ports.apply(table)]);
       const closed = await proxy.update(changes, options);
       const wasPublished = closed.some(({ hostPort }) => ports.isOpen({ hostPort, protocol: "tcp" }));
       const failures = [
         ...reserved,
-        ...await ports.apply({
-          served: isInternal ? undefined : served,
-          publishers,
-          httpPorts,
-          workloads,
-        }),
+        ...await ports.apply(table),
         ...wasPublished ? await proxy.update(new Map(), options) : closed,
       ];
       for (const { hostPort, reason } of failures) {

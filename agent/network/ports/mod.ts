@@ -115,6 +115,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return this.#ownTcpPorts;
   }
 
+  get closesHttpPort(): boolean {
+    return this.#isStale && this.#closedHttpPorts().length > 0;
+  }
+
   /** Ports of local workloads for which the proxy relays IPv6 clients, as `FIRST[-LAST][/udp]`. */
   get ipv4OnlyPorts(): string[] {
     return this.#options.kernel.ipv4OnlyPorts()
@@ -257,11 +261,13 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#applied = now;
   }
 
+  #closedHttpPorts(): Closures["ports"] {
+    return this.#closures.ports.filter(({ isOwnHttp, isLeftToFirewall }) => isOwnHttp && !isLeftToFirewall);
+  }
+
   /** Returns which of the published ports and of the HTTP proxy's exclusive ports this node must close. */
   async #closed(published: readonly (HostPorts & Pick<ClosedPort, "except">)[]): Promise<ClosedPort[]> {
-    const http = this.#closures.ports.filter(({ isOwnHttp, isLeftToFirewall }) =>
-      isOwnHttp && !isLeftToFirewall
-    );
+    const http = this.#closedHttpPorts();
     const conflicts = await this.#conflicts(http);
     const listening = http.filter((_, index) => conflicts[index].length === 0);
     this.#awaitsHttpPort = listening.length < http.length;

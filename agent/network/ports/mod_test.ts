@@ -7,6 +7,7 @@ import { MAX_RELAYED_RANGE } from "../../spec/limits.ts";
 import { withoutCluster } from "../../cluster/state/routing/route_set.ts";
 import { hostPortsOf } from "../../proxy/routing/route_groups.ts";
 import { RouteSync } from "../../workloads/routes.ts";
+import { tcpPort } from "../../spec/ports.ts";
 import { FakeProxy } from "../../workloads/testing.ts";
 import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/host/agent_ports.ts";
 import { PublishedPorts } from "./mod.ts";
@@ -215,4 +216,45 @@ Deno.test("TCP clients wait for the next container of a temporarily unavailable 
     [{ ...held, hostPort: 8000, hosts: [LAN] }],
     "the API's clients do not",
   );
+});
+
+const CLOSED = { ...tcpPort(8080), isIpv6Only: false, isOwnHttp: false, isLeftToFirewall: false };
+
+Deno.test("a port of the HTTP proxy is closed before the proxy listens on it", async () => {
+  const { ports, kernel } = node();
+  ports.setClosures({ ports: [{ ...CLOSED, isOwnHttp: true }], outdatedSubnets: [] });
+  const closedAtUpdate: unknown[] = [];
+  await using sync = new RouteSync({
+    proxy: {
+      update() {
+        closedAtUpdate.push(kernel.history.at(-1)?.closed?.[0].hostPort);
+        return Promise.resolve([]);
+      },
+    },
+    ports,
+    routes: () => ({ ...withoutCluster({ routes: [{ hostPort: 8080 } as Route] }), served: [] }),
+    setTimer: () => () => {},
+    log: silentLog,
+  });
+  await sync.sync();
+  assert.deepEqual(closedAtUpdate, [8080]);
+});
+
+Deno.test("a closed port that another program has on this node stays as it is", async () => {
+  const { ports, kernel, apply } = node();
+  kernel.sockets = [{ protocol: "tcp", port: 8080 }];
+  ports.setClosures({ ports: [CLOSED], outdatedSubnets: [] });
+  await apply([port()]);
+  assert.deepEqual(kernel.history.at(-1)!.closed!.map(({ except }) => except), [[8080]]);
+});
+
+Deno.test("the service's node drops the public clients that an outdated node forwards", async () => {
+  const { ports, kernel, apply } = node();
+  ports.setClosures({ ports: [{ ...CLOSED, isLeftToFirewall: true }], outdatedSubnets: ["10.48.1.0/24"] });
+  const guarded = async (...published: ServedPort[]) => {
+    await apply(published, { publishers: [{ ...NEAR, published }] });
+    return kernel.history.at(-1)!.guarded!.map(({ containerPort, sources }) => [containerPort, sources]);
+  };
+  assert.deepEqual(await guarded(port()), [[80, ["10.48.1.0"]]]);
+  assert.deepEqual(await guarded(port(), port({ hostPort: 8081 })), [], "an open port has the same target");
 });

@@ -7,9 +7,12 @@ import {
   AppRevisionSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { Closure } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { ApiTokens } from "../../api/tokens/mod.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
+import { PortAccessRecords } from "../../network/ports/access/records.ts";
+import { tcpPort } from "../../spec/ports.ts";
 import { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
 import { applicationOfRoot, recoverRecords, savedRecords } from "./saved_records.ts";
 
@@ -77,4 +80,17 @@ Deno.test("a recovered token is rejected until an operator confirms it", async (
   const enrolled = { everyone: [], revoked: [] };
   await new UnconfirmedRecords({ records, enrolled, recordKinds: () => [] }).confirm("backup", []);
   assert.equal(tokens.principalOf(ann)?.name, "ann");
+});
+
+Deno.test("a recovery keeps the ports closed that either cluster has closed", async () => {
+  const [lost, records] = [await memoryStore(), await memoryStore()];
+  for (const [store, closedPort] of [[lost, 5432], [records, 6379]] as const) {
+    for (const port of [5432, 6379]) {
+      const closedBy: Record<string, Closure> = port === closedPort ? { n1: Closure.ALL } : {};
+      await new PortAccessRecords(store).put(tcpPort(port), { owner: "shop", closedBy });
+    }
+  }
+  await recoverRecords(savedRecords(lost), fake<Options>({ records }));
+  const closures = new PortAccessRecords(records).list().map(({ closedBy }) => closedBy.n1);
+  assert.deepEqual(closures, [Closure.ALL, Closure.ALL]);
 });
