@@ -101,7 +101,7 @@ export class StoreMember {
       take: () =>
         Promise.resolve({ kind: "granted" as const, describe() {}, release: () => Promise.resolve() }),
     };
-    const core = { isStopped: () => false, replicas: () => [], hasMajority: true };
+    const core = { isStopped: () => false, replicas: () => [], nodes: () => [], hasMajority: true };
     this.garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
     this.changes = new AppChanges(fake<AppChangesOptions>({
       portAccess: { deploying: () => Promise.resolve() },
