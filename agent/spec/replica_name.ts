@@ -1,4 +1,4 @@
-import type { Replica, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Replica } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /** A service of an application, or one of its replicas. */
 export interface ServiceName {
@@ -26,7 +26,9 @@ export function listedName(
  * Returns the name of a workload in events, or an empty string if it has none. The name of an application's
  * job begins with `APP/`, like that of a replica.
  */
-export function eventName(request: Pick<VmSpawnRequest, "name" | "replica" | "job"> | undefined): string {
+export function eventName(
+  request: Parameters<typeof listedName>[0] & { job?: { application?: string } } | undefined,
+): string {
   if (request?.job?.application) return `${request.job.application}/${request.name || "job"}`;
   return listedName(request ?? {}) ?? "";
 }

@@ -33,6 +33,7 @@ const OF_NODES = [
   "JointService",
   "NodeGrantService",
   "NodeLogService",
+  "NodeProofService",
   "OffsiteNodeService",
   "PeerService",
   "RecordService",

@@ -40,8 +40,10 @@ export function foldHash(folded: string, hash: string): string {
   return createHash("sha256").update(folded + hash).digest("hex");
 }
 
-/** Signs the body of a proof or checkpoint. */
-export function signBody<B extends ProofBody | CheckpointBody>(
+/** Signs the body of a proof, or of another record. The body's `kind` says which. */
+export function signBody<
+  B extends ProofBody | CheckpointBody | { kind: string; [field: string]: CanonicalValue },
+>(
   body: B,
   identity: NodeIdentity,
 ): { body: B; hash: string; key: string; signature: string } {
@@ -75,18 +77,26 @@ export function readLine(line: string): ReadEntry | { reason: string } {
   const shape = readShape(line);
   if ("reason" in shape) return shape;
   const { fields, parsed } = shape;
-  if (hashOf(fields.body) !== fields.hash) return { reason: "its hash does not match its body" };
-  const key = fromBase64(fields.key, PUBLIC_KEY_BYTES);
-  const signature = fromBase64(fields.signature, SIGNATURE_BYTES);
-  if (key === undefined || signature === undefined) return { reason: "its key or signature cannot be read" };
-  if (!isSigned(fields.hash as string, { key, signature })) {
-    return { reason: "its signature does not match its key" };
-  }
+  const signer = signerOf(fields);
+  if ("reason" in signer) return signer;
+  const { key } = signer;
   if ("checkpoint" in parsed) return { key, checkpoint: fields as unknown as CheckpointEntry };
   if ("spec" in fields && hashOf(fields.spec) !== parsed.body.spec_hash) {
     return { reason: "its spec does not match spec_hash" };
   }
   return { key, entry: fields as unknown as ProofEntry };
+}
+
+/** Verifies the hash and signature of what {@linkcode signBody} returned. Returns the signing key, or the reason. */
+export function signerOf(
+  fields: Partial<Record<"body" | "hash" | "key" | "signature", CanonicalValue>>,
+): { key: Uint8Array } | { reason: string } {
+  const hash = hashOf(fields.body ?? null);
+  if (hash !== fields.hash) return { reason: "its hash does not match its body" };
+  const key = fromBase64(fields.key, PUBLIC_KEY_BYTES);
+  const signature = fromBase64(fields.signature, SIGNATURE_BYTES);
+  if (key === undefined || signature === undefined) return { reason: "its key or signature cannot be read" };
+  return isSigned(hash, { key, signature }) ? { key } : { reason: "its signature does not match its key" };
 }
 
 /**

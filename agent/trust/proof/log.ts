@@ -18,13 +18,36 @@ const SUFFIX = ".jsonl";
 const ID = /^[A-Za-z0-9]+(?:[._-][A-Za-z0-9]+)*$/;
 const MAX_ID_LENGTH = 76;
 
+/** What the first proof of a log says about its workload. */
+export interface LogOrigin {
+  id: string;
+  /** The workload's name, such as `shop/web.1`; empty if it has none, or if the proof is damaged. */
+  name: string;
+  /** Time of the first proof, milliseconds since the epoch; 0 if the proof is damaged. */
+  firstAtMs: number;
+}
+
+/** Reads the origin of a proof log, without verifying the log. */
+export function originOf(id: string, [first = ""]: readonly string[]): LogOrigin {
+  const entry = peekLine(first);
+  const name = entry !== undefined && "spec" in entry ? entry.spec?.name : undefined;
+  return { id, name: typeof name === "string" ? name : "", firstAtMs: entry?.body.at_ms ?? 0 };
+}
+
 /** Proof logs of this node, one file per workload. */
 export class ProofLogs {
   readonly dir: string;
   readonly #log: Log;
   readonly #maxLogBytes: number;
+  readonly #isInCluster: (id: string) => boolean;
+  /** The origins that have been read, by workload id. The first proof of a log never changes. */
+  #origins = new Map<string, LogOrigin>();
 
-  constructor(options: { dir: string; log: Log; maxLogBytes?: number }) {
+  /** `isInCluster` reports whether a workload still exists, on any node. */
+  constructor(
+    options: { dir: string; log: Log; maxLogBytes?: number; isInCluster?: (id: string) => boolean },
+  ) {
+    this.#isInCluster = options.isInCluster ?? (() => false);
     this.dir = options.dir;
     this.#log = options.log;
     this.#maxLogBytes = options.maxLogBytes ?? MAX_LOG_BYTES;
@@ -51,24 +74,39 @@ export class ProofLogs {
     return [...new Set((await this.#list()).map(({ id }) => id))];
   }
 
+  /** Returns the origin of each proof log. */
+  async origins(): Promise<LogOrigin[]> {
+    const origins: LogOrigin[] = [];
+    for (const id of await this.ids()) {
+      origins.push(this.#origins.get(id) ?? originOf(id, await this.lines(id)));
+    }
+    this.#origins = new Map(origins.filter(({ firstAtMs }) => firstAtMs > 0).map((each) => [each.id, each]));
+    return origins;
+  }
+
   /**
    * Removes the proof logs of stopped workloads that have expired, and the oldest such logs if the total size
-   * exceeds the limit. Logs of the workloads in `live` are kept. Returns the number of removed logs.
+   * exceeds the limit. Logs of the workloads in `live` are kept. The log of a workload that has moved to another
+   * node does not age until that workload is removed. Returns the number of removed logs.
    */
   async sweep(
     live: ReadonlySet<string>,
     options: { nowMs: number; retentionMs?: number; maxBytes?: number },
   ): Promise<number> {
     const { nowMs, retentionMs = STOPPED_LOG_RETENTION_MS, maxBytes = MAX_STOPPED_LOG_BYTES } = options;
-    const stopped = (await this.#list()).filter(({ id }) => !live.has(id)).sort((a, b) =>
-      b.changedMs - a.changedMs
-    );
+    const stopped = (await this.#list()).filter(({ id }) => !live.has(id));
+    for (const moved of stopped.filter(({ id }) => this.#isInCluster(id))) {
+      await Deno.utime(moved.path, new Date(nowMs), new Date(nowMs)).catch(ignoreMissing);
+      moved.changedMs = nowMs;
+    }
+    stopped.sort((a, b) => b.changedMs - a.changedMs);
     let bytes = 0;
     let removed = 0;
-    for (const { path, size, changedMs } of stopped) {
+    for (const { id, path, size, changedMs } of stopped) {
       bytes += size;
       if (bytes <= maxBytes && nowMs - changedMs <= retentionMs) continue;
       await Deno.remove(path).catch(ignoreMissing);
+      this.#origins.delete(id);
       removed++;
     }
     return removed;

@@ -184,6 +184,18 @@ Deno.test("logs of stopped workloads are bounded in age and size", () =>
     assert.deepEqual(await logs.lines("c"), []);
   }));
 
+Deno.test("the log of a moved workload is kept until a day after the workload's removal", () =>
+  inTempDir(async (dir) => {
+    const inCluster = new Set(["a"]);
+    const logs = new ProofLogs({ dir, log: silentLog, isInCluster: (id) => inCluster.has(id) });
+    await extend(await logs.open("a"), 1);
+    const sweepAfter = (hours: number) => logs.sweep(new Set(), { nowMs: Date.now() + hours * 3_600_000 });
+    assert.equal(await sweepAfter(100), 0);
+    inCluster.clear();
+    assert.equal(await sweepAfter(123), 0);
+    assert.equal(await sweepAfter(125), 1);
+  }));
+
 Deno.test("an invalid id never becomes a path", () =>
   inTempDir(async (dir) => {
     const logs = new ProofLogs({ dir, log: silentLog });

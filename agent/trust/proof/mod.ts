@@ -89,11 +89,14 @@ export function openProofs(
   const { nodeName } = config;
   const metrics = new ProofMetrics(registry);
   const observe = (observation: ProofObservation) => metrics.observe(observation);
+  let isInCluster = (_id: string) => false;
+  const dir = `${config.dataDir}/${PROOFS_DIR}`;
+  const logs = new ProofLogs({ dir, log, isInCluster: (id) => isInCluster(id) });
   const recorder = new ProofRecorder({
     workloads: manager,
     engine,
     identity,
-    logs: new ProofLogs({ dir: `${config.dataDir}/${PROOFS_DIR}`, log }),
+    logs,
     log,
     intervalMs: config.proofIntervalMs,
     nowMs: Date.now,
@@ -106,6 +109,7 @@ export function openProofs(
     recorder,
     join({ cluster: { core, view }, network, beacon }) {
       const claimOf = (nodeId: string) => verifiedClaim(core, nodeId);
+      isInCluster = (id) => core.find(id).kind === "found";
       const random = systemRandom();
       const local = proofService({ recorder, identity, nodeName, get: (id) => manager.get(id), observe });
       const methods = clusterProofs(local, {

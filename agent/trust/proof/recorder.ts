@@ -6,6 +6,7 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
+import { eventName } from "../../spec/replica_name.ts";
 import { allocatedBytes } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -433,7 +434,7 @@ export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
     label_keys: whole(Object.keys(spec.labels).sort()),
     memory_bytes: spec.memoryBytes,
     milli_cpus: spec.milliCpus,
-    name: spec.name ?? "",
+    name: eventName(spec),
     pids_limit: spec.pidsLimit ?? 0,
     ports: spec.ports.map(({ hostPort, containerPort, isHttp2 }) =>
       `${hostPort}:${containerPort}${isHttp2 ? "/h2c" : ""}`

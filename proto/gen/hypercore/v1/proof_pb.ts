@@ -10,7 +10,50 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/proof.proto.
  */
 export const file_hypercore_v1_proof: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvcHJvb2YucHJvdG8SDGh5cGVyY29yZS52MSItChBTaG93UHJvb2ZSZXF1ZXN0EgoKAmlkGAEgASgJEg0KBWNvdW50GAIgASgNIjkKEVNob3dQcm9vZlJlc3BvbnNlEhMKC3dvcmtsb2FkX2lkGAEgASgJEg8KB2VudHJpZXMYAiADKAkiNAoSVmVyaWZ5UHJvb2ZSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCnByb29mX2hhc2gYAiABKAkirgEKE1ZlcmlmeVByb29mUmVzcG9uc2USEwoLd29ya2xvYWRfaWQYASABKAkSDgoGcmVzdWx0GAIgASgJEg4KBnJlYXNvbhgDIAEoCRIPCgdiYWRfc2VxGAQgASgEEisKB3N1bW1hcnkYBSABKAsyGi5oeXBlcmNvcmUudjEuUHJvb2ZTdW1tYXJ5Eg8KB25vZGVfaWQYBiABKAkSEwoLdmVyaWZpZWRfYnkYByABKAkizgEKDFByb29mU3VtbWFyeRINCgVjb3VudBgBIAEoBBIPCgdkcm9wcGVkGAIgASgEEhEKCWxhc3RfaGFzaBgDIAEoCRITCgtmaXJzdF9hdF9tcxgEIAEoAxISCgpsYXN0X2F0X21zGAUgASgDEhIKCmdlbmVyYXRpb24YBiABKAQSDgoGY3B1X3VzGAcgASgEEg8KB3dhbGxfbXMYCCABKAQSFAoMaW1hZ2VfZGlnZXN0GAkgASgJEhcKD2h5cGVydmlzb3JfdHlwZRgKIAEoCSIgChJFeHBvcnRQcm9vZlJlcXVlc3QSCgoCaWQYASABKAkiOAoTRXhwb3J0UHJvb2ZSZXNwb25zZRITCgt3b3JrbG9hZF9pZBgBIAEoCRIMCgRmaWxlGAIgASgMMvUBCgxQcm9vZlNlcnZpY2USRwoEU2hvdxIeLmh5cGVyY29yZS52MS5TaG93UHJvb2ZSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNob3dQcm9vZlJlc3BvbnNlEk0KBlZlcmlmeRIgLmh5cGVyY29yZS52MS5WZXJpZnlQcm9vZlJlcXVlc3QaIS5oeXBlcmNvcmUudjEuVmVyaWZ5UHJvb2ZSZXNwb25zZRJNCgZFeHBvcnQSIC5oeXBlcmNvcmUudjEuRXhwb3J0UHJvb2ZSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkV4cG9ydFByb29mUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvcHJvb2YucHJvdG8SDGh5cGVyY29yZS52MSI6ChRMaXN0UHJvb2ZMb2dzUmVxdWVzdBIMCgRuYW1lGAEgASgJEhQKDHdvcmtsb2FkX2lkcxgCIAMoCSItChVMaXN0UHJvb2ZMb2dzUmVzcG9uc2USFAoMd29ya2xvYWRfaWRzGAEgAygJIi0KEFNob3dQcm9vZlJlcXVlc3QSCgoCaWQYASABKAkSDQoFY291bnQYAiABKA0iOQoRU2hvd1Byb29mUmVzcG9uc2USEwoLd29ya2xvYWRfaWQYASABKAkSDwoHZW50cmllcxgCIAMoCSI0ChJWZXJpZnlQcm9vZlJlcXVlc3QSCgoCaWQYASABKAkSEgoKcHJvb2ZfaGFzaBgCIAEoCSLWAQoTVmVyaWZ5UHJvb2ZSZXNwb25zZRITCgt3b3JrbG9hZF9pZBgBIAEoCRIOCgZyZXN1bHQYAiABKAkSDgoGcmVhc29uGAMgASgJEg8KB2JhZF9zZXEYBCABKAQSKwoHc3VtbWFyeRgFIAEoCzIaLmh5cGVyY29yZS52MS5Qcm9vZlN1bW1hcnkSDwoHbm9kZV9pZBgGIAEoCRITCgt2ZXJpZmllZF9ieRgHIAEoCRImCgVwYXJ0cxgIIAMoCzIXLmh5cGVyY29yZS52MS5Qcm9vZlBhcnQibAoJUHJvb2ZQYXJ0EhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBG5hbWUYAiABKAkSDwoHbm9kZV9pZBgDIAEoCRIrCgdzdW1tYXJ5GAQgASgLMhouaHlwZXJjb3JlLnYxLlByb29mU3VtbWFyeSLOAQoMUHJvb2ZTdW1tYXJ5Eg0KBWNvdW50GAEgASgEEg8KB2Ryb3BwZWQYAiABKAQSEQoJbGFzdF9oYXNoGAMgASgJEhMKC2ZpcnN0X2F0X21zGAQgASgDEhIKCmxhc3RfYXRfbXMYBSABKAMSEgoKZ2VuZXJhdGlvbhgGIAEoBBIOCgZjcHVfdXMYByABKAQSDwoHd2FsbF9tcxgIIAEoBBIUCgxpbWFnZV9kaWdlc3QYCSABKAkSFwoPaHlwZXJ2aXNvcl90eXBlGAogASgJIiAKEkV4cG9ydFByb29mUmVxdWVzdBIKCgJpZBgBIAEoCSI4ChNFeHBvcnRQcm9vZlJlc3BvbnNlEhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBGZpbGUYAiABKAwy9QEKDFByb29mU2VydmljZRJHCgRTaG93Eh4uaHlwZXJjb3JlLnYxLlNob3dQcm9vZlJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2hvd1Byb29mUmVzcG9uc2USTQoGVmVyaWZ5EiAuaHlwZXJjb3JlLnYxLlZlcmlmeVByb29mUmVxdWVzdBohLmh5cGVyY29yZS52MS5WZXJpZnlQcm9vZlJlc3BvbnNlEk0KBkV4cG9ydBIgLmh5cGVyY29yZS52MS5FeHBvcnRQcm9vZlJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRXhwb3J0UHJvb2ZSZXNwb25zZTJjChBOb2RlUHJvb2ZTZXJ2aWNlEk8KBExpc3QSIi5oeXBlcmNvcmUudjEuTGlzdFByb29mTG9nc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFByb29mTG9nc1Jlc3BvbnNlYgZwcm90bzM");
+
+/**
+ * @generated from message hypercore.v1.ListProofLogsRequest
+ */
+export type ListProofLogsRequest = Message<"hypercore.v1.ListProofLogsRequest"> & {
+  /**
+   * Selects the logs of the workloads with this name, or of this application or service.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Also selects the logs of these workloads.
+   *
+   * @generated from field: repeated string workload_ids = 2;
+   */
+  workloadIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListProofLogsRequest.
+ * Use `create(ListProofLogsRequestSchema)` to create a new message.
+ */
+export const ListProofLogsRequestSchema: GenMessage<ListProofLogsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_proof, 0);
+
+/**
+ * @generated from message hypercore.v1.ListProofLogsResponse
+ */
+export type ListProofLogsResponse = Message<"hypercore.v1.ListProofLogsResponse"> & {
+  /**
+   * @generated from field: repeated string workload_ids = 1;
+   */
+  workloadIds: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListProofLogsResponse.
+ * Use `create(ListProofLogsResponseSchema)` to create a new message.
+ */
+export const ListProofLogsResponseSchema: GenMessage<ListProofLogsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_proof, 1);
 
 /**
  * @generated from message hypercore.v1.ShowProofRequest
@@ -34,7 +77,7 @@ export type ShowProofRequest = Message<"hypercore.v1.ShowProofRequest"> & {
  * Use `create(ShowProofRequestSchema)` to create a new message.
  */
 export const ShowProofRequestSchema: GenMessage<ShowProofRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 0);
+  messageDesc(file_hypercore_v1_proof, 2);
 
 /**
  * @generated from message hypercore.v1.ShowProofResponse
@@ -58,7 +101,7 @@ export type ShowProofResponse = Message<"hypercore.v1.ShowProofResponse"> & {
  * Use `create(ShowProofResponseSchema)` to create a new message.
  */
 export const ShowProofResponseSchema: GenMessage<ShowProofResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 1);
+  messageDesc(file_hypercore_v1_proof, 3);
 
 /**
  * @generated from message hypercore.v1.VerifyProofRequest
@@ -83,7 +126,7 @@ export type VerifyProofRequest = Message<"hypercore.v1.VerifyProofRequest"> & {
  * Use `create(VerifyProofRequestSchema)` to create a new message.
  */
 export const VerifyProofRequestSchema: GenMessage<VerifyProofRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 2);
+  messageDesc(file_hypercore_v1_proof, 4);
 
 /**
  * @generated from message hypercore.v1.VerifyProofResponse
@@ -95,15 +138,14 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   workloadId: string;
 
   /**
-   * Result of verifying the workload's log of signed usage reports (proofs): VALID, INVALID or UNKNOWN.
+   * VALID, INCOMPLETE (valid, but some runs are missing), INVALID or UNKNOWN.
    *
    * @generated from field: string result = 2;
    */
   result: string;
 
   /**
-   * Why the workload's log of usage reports (proofs) could not be verified. Set if `result` is INVALID or
-   * UNKNOWN.
+   * What is wrong or missing. Set unless the result is VALID.
    *
    * @generated from field: string reason = 3;
    */
@@ -118,14 +160,14 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
   badSeq: bigint;
 
   /**
-   * Summary of the verified proofs, such as their number and time range. Set only if the result is VALID.
+   * Totals of all verified proofs. Set only if the result is VALID or INCOMPLETE.
    *
    * @generated from field: hypercore.v1.ProofSummary summary = 5;
    */
   summary?: ProofSummary | undefined;
 
   /**
-   * Node that signed the proofs.
+   * Node that signed the newest proof, or the invalid one. `workload_id` is the workload of that proof.
    *
    * @generated from field: string node_id = 6;
    */
@@ -137,6 +179,13 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
    * @generated from field: string verified_by = 7;
    */
   verifiedBy: string;
+
+  /**
+   * The parts of `summary`, one for each workload and node, oldest first.
+   *
+   * @generated from field: repeated hypercore.v1.ProofPart parts = 8;
+   */
+  parts: ProofPart[];
 };
 
 /**
@@ -144,7 +193,41 @@ export type VerifyProofResponse = Message<"hypercore.v1.VerifyProofResponse"> & 
  * Use `create(VerifyProofResponseSchema)` to create a new message.
  */
 export const VerifyProofResponseSchema: GenMessage<VerifyProofResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 3);
+  messageDesc(file_hypercore_v1_proof, 5);
+
+/**
+ * @generated from message hypercore.v1.ProofPart
+ */
+export type ProofPart = Message<"hypercore.v1.ProofPart"> & {
+  /**
+   * @generated from field: string workload_id = 1;
+   */
+  workloadId: string;
+
+  /**
+   * Such as "shop/web.1"; empty if the workload has no name.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * @generated from field: string node_id = 3;
+   */
+  nodeId: string;
+
+  /**
+   * @generated from field: hypercore.v1.ProofSummary summary = 4;
+   */
+  summary?: ProofSummary | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ProofPart.
+ * Use `create(ProofPartSchema)` to create a new message.
+ */
+export const ProofPartSchema: GenMessage<ProofPart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_proof, 6);
 
 /**
  * @generated from message hypercore.v1.ProofSummary
@@ -213,7 +296,7 @@ export type ProofSummary = Message<"hypercore.v1.ProofSummary"> & {
  * Use `create(ProofSummarySchema)` to create a new message.
  */
 export const ProofSummarySchema: GenMessage<ProofSummary> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 4);
+  messageDesc(file_hypercore_v1_proof, 7);
 
 /**
  * @generated from message hypercore.v1.ExportProofRequest
@@ -230,7 +313,7 @@ export type ExportProofRequest = Message<"hypercore.v1.ExportProofRequest"> & {
  * Use `create(ExportProofRequestSchema)` to create a new message.
  */
 export const ExportProofRequestSchema: GenMessage<ExportProofRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 5);
+  messageDesc(file_hypercore_v1_proof, 8);
 
 /**
  * @generated from message hypercore.v1.ExportProofResponse
@@ -242,8 +325,7 @@ export type ExportProofResponse = Message<"hypercore.v1.ExportProofResponse"> & 
   workloadId: string;
 
   /**
-   * The exported proof log: a header line, followed by the log's entries. Each line is canonical JSON (RFC
-   * 8785) and ends with a line feed.
+   * Each line is canonical JSON (RFC 8785) and ends with a line feed.
    *
    * @generated from field: bytes file = 2;
    */
@@ -255,17 +337,19 @@ export type ExportProofResponse = Message<"hypercore.v1.ExportProofResponse"> & 
  * Use `create(ExportProofResponseSchema)` to create a new message.
  */
 export const ExportProofResponseSchema: GenMessage<ExportProofResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_proof, 6);
+  messageDesc(file_hypercore_v1_proof, 9);
 
 /**
- * Proofs: signed records of the resources that workloads used. They are also available for a stopped
- * workload, as long as its proof log exists. An `id` field accepts an id, or the name of an existing
- * workload. Implemented in agent/trust/proof/proof_service.ts.
+ * Proofs: signed records of the resources that workloads used. They are available until a day after a
+ * workload's removal. An `id` field accepts the id or name of a workload, APP, APP/SERVICE or APP/SERVICE.N.
+ * Implemented in agent/trust/proof/cluster_proofs.ts.
  *
  * @generated from service hypercore.v1.ProofService
  */
 export const ProofService: GenService<{
   /**
+   * Returns the newest proofs of one workload.
+   *
    * @generated from rpc hypercore.v1.ProofService.Show
    */
   show: {
@@ -274,6 +358,8 @@ export const ProofService: GenService<{
     output: typeof ShowProofResponseSchema;
   },
   /**
+   * Verifies all runs of the workload, or of all replicas, on every node where they ran.
+   *
    * @generated from rpc hypercore.v1.ProofService.Verify
    */
   verify: {
@@ -282,8 +368,7 @@ export const ProofService: GenService<{
     output: typeof VerifyProofResponseSchema;
   },
   /**
-   * Returns the complete proof log, preceded by the node's identity, so that other programs can verify it.
-   * See docs/reference/proofs.md.
+   * Returns the same proofs as one file that other programs can verify. See docs/reference/proofs.md.
    *
    * @generated from rpc hypercore.v1.ProofService.Export
    */
@@ -294,4 +379,21 @@ export const ProofService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_proof, 0);
+
+/**
+ * Lists the proof logs on one node. Only for other nodes, which then fetch each log with ProofService.Export.
+ *
+ * @generated from service hypercore.v1.NodeProofService
+ */
+export const NodeProofService: GenService<{
+  /**
+   * @generated from rpc hypercore.v1.NodeProofService.List
+   */
+  list: {
+    methodKind: "unary";
+    input: typeof ListProofLogsRequestSchema;
+    output: typeof ListProofLogsResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_proof, 1);
 
