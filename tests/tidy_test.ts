@@ -75,7 +75,7 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
   scheduling: ["docker_socket", "logs", "apps", "forwarding", "moves", "placement", "cron"],
   storage: ["managed_directories", "mirrors", "backups", "images", "volumes"],
   network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
-  trust: ["proof", "beacon", "policy"],
+  trust: ["usage", "proof", "beacon", "policy"],
   workloads: [],
   cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
 };

@@ -1,7 +1,7 @@
 /**
  * Trust: which node this is (beacon/), what may run where (policy/), and what resources a workload has used
  * (proof/). All three work before the node has joined a cluster, because local workloads already run then.
- * {@linkcode openTrust} later extends them to the other nodes.
+ * {@linkcode openTrust} later extends them to the other nodes. usage/ adds the proofs up to hourly sums.
  */
 
 import type { ClusterSubsystem } from "../cluster/mod.ts";

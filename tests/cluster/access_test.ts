@@ -35,6 +35,7 @@ const OF_NODES = [
   "NodeLogService",
   "NodeProofService",
   "OffsiteNodeService",
+  "UsageCopyService",
   "PeerService",
   "RecordService",
   "RegisterService",
