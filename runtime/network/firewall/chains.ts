@@ -1,5 +1,11 @@
 import ipaddr from "ipaddr.js";
 
+/**
+ * Ordinary public addresses, which stand for a client that no allow list and no ban names. The documentation
+ * ranges are unsuitable, because many firewalls drop them as bogons.
+ */
+export const STRANGER = { ip: "93.104.99.1", ip6: "2a01:6863::1" } as const;
+
 /** Result of testing a packet against a rule. Undefined if the result depends on something unknown. */
 export type Truth = boolean | undefined;
 

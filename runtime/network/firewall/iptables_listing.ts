@@ -16,6 +16,7 @@ import {
   type Packet,
   protocolNames,
   type Rule,
+  STRANGER,
   type Truth,
   unanimous,
 } from "./chains.ts";
@@ -23,6 +24,8 @@ import {
 const VERDICTS = new Map<string, Rule["verdict"]>(
   [["ACCEPT", "accept"], ["DROP", "drop"], ["REJECT", "drop"], ["RETURN", "return"], ["NFQUEUE", "unknown"]],
 );
+
+const WITH_TWO_WORDS = ["--tcp-flags", "--match-set"];
 
 /** Returns the built-in chains of all tables but `nat`. */
 export function parseIptables(listing: string, origin: Pick<BaseChain, "tool" | "family">): BaseChain[] {
@@ -58,7 +61,7 @@ function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
     if (option === "-m") module = value;
     else if (option !== "--comment") {
       const name = option === "--mark" ? module : option;
-      const values = option === "--tcp-flags" ? [value + rest] : value.split(",");
+      const values = WITH_TWO_WORDS.includes(option) ? [value + rest] : value.split(",");
       tests.push((packet) => {
         const matches = any(values.map((each) => compare(packet, { name, value: each })));
         return negation ? not(matches) : matches;
@@ -86,6 +89,9 @@ function compare(packet: Packet, { name, value }: { name: string; value: string 
       return isInRange(packet.dport, value);
     case "--ctorigdstport":
       return isInRange(packet.originalPort, value);
+    case "--match-set":
+      // A set that is matched against the source lists particular clients, to admit or to ban them.
+      return value.endsWith(" src") && packet.saddr === STRANGER[packet.family] ? false : undefined;
     case "--ctdir":
       return value === (packet.isReply ? "REPLY" : "ORIGINAL");
     case "--tcp-flags": {

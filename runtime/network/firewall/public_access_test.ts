@@ -38,6 +38,14 @@ Deno.test("an exception leaves a port closed, and a ban leaves it open", () => {
   assert.equal(closure({ ip: "-A INPUT -s 198.51.100.7 -j DROP" }), "none");
 });
 
+Deno.test("an ipset of admitted clients leaves a port closed, and one of bans open", () => {
+  const listed = "-m set --match-set clients src";
+  assert.equal(closure({ ip: `-A INPUT ${listed} -j ACCEPT\n${DROP}` }), "all");
+  assert.equal(closure({ ip: "-A INPUT -m set ! --match-set clients src -j DROP" }), "all");
+  assert.equal(closure({ ip: `-A INPUT ${listed} -j DROP` }), "none");
+  assert.equal(closure({ ip: `-A INPUT -m set --match-set ports dst -j ACCEPT\n${DROP}` }), "none");
+});
+
 Deno.test("the protocol, the address and each port of a range count", () => {
   assert.equal(closure({ ip: DROP }, { protocol: "udp" }), "none");
   assert.equal(closure({ ip: DROP }, { port: 5430, lastPort: 5440 }), "all");

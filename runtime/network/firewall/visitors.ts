@@ -7,14 +7,9 @@ import { isIPv4, isIPv6 } from "node:net";
 import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "../interface_names.ts";
 import { isPrivateAddress } from "../private_address.ts";
+import { STRANGER } from "./chains.ts";
 import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
 
-/**
- * An ordinary public address. The documentation ranges are unsuitable, because many firewalls drop them as
- * bogons.
- */
-const PUBLIC_ADDRESS = "93.104.99.1";
-const PUBLIC_IPV6_ADDRESS = "2a01:6863::1";
 /** Maximum prefix length of a network that still has addresses for other machines, in bits. */
 const MAX_LAN_PREFIX = 30;
 
@@ -49,7 +44,7 @@ export function internetVisitors(interfaces: Site["interfaces"]): Visitor[] {
   return Array.from(groups.values(), (group): Visitor => {
     const { name: via, address: destination } = group.find(({ address }) => !isPrivateAddress(address)) ??
       group[0];
-    const address = isIPv6(destination) ? PUBLIC_IPV6_ADDRESS : PUBLIC_ADDRESS;
+    const address = STRANGER[isIPv6(destination) ? "ip6" : "ip"];
     return { origin: "internet", address, via, destination };
   });
 }
