@@ -144,6 +144,7 @@ export type SettingName =
   | "cluster-base-url"
   | "hsts"
   | "registry-mirror"
+  | "respawn-on-node-failure"
   | "trusted-proxy";
 
 /** The canonical values of the settings that are set. */
@@ -169,7 +170,7 @@ export interface ClusterConfig {
   tunnel?: TunnelKind;
   /** Tags of this node, set by the operator for placement policies. */
   tags: Readonly<Record<string, string>>;
-  /** Whether this node also reschedules standalone workloads of failed nodes. It always replaces replicas of applications. */
+  /** Value of the setting `respawn-on-node-failure` if neither a flag nor the cluster sets it. */
   respawn: boolean;
   /**
    * When this node reschedules workloads, creates volumes and starts scheduled runs: only while it reaches more than half of the

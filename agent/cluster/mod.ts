@@ -222,6 +222,7 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
   const cluster = stack.add(
     await openCluster({
       config,
+      settings: node.settings,
       nodeId,
       version,
       startedMs: node.startedMs,

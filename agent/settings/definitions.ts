@@ -7,10 +7,12 @@ import { parseNetwork } from "../proxy/routing/forwarded.ts";
 /** Default base domain. It is a reserved domain (RFC 2606), which no cluster can own. */
 export const DEFAULT_BASE_URL = "example.com";
 /**
- * Base domain that `hypercore install` passes as a flag to each node. Flags normally override the
- * cluster-wide setting, but a flag with this value does not.
+ * Base domain that `hypercore install` passes as a flag to the first node. Flags normally override the
+ * cluster's value, but a flag with this value does not.
  */
 export const INSTALLED_BASE_URL = "localhost";
+/** Whether nodes reschedule the standalone workloads of a failed node, unless a flag or a setting says otherwise. */
+export const DEFAULT_RESPAWN = true;
 /** Maximum value of the setting `hsts`: two years, in seconds. */
 export const MAX_HSTS_SECONDS = 2 * 366 * 86_400;
 
@@ -36,10 +38,14 @@ export const SETTINGS: Readonly<Record<SettingName, Definition>> = {
   "cluster-base-url": { parse: parseDomain },
   "hsts": { parse: (text: string) => hstsText(hstsSeconds(text)) },
   "registry-mirror": { parse: parseMirror, isList: true },
+  "respawn-on-node-failure": { parse: checkBoolean },
   "trusted-proxy": { parse: checkNetwork, isList: true },
 };
 
 export const SETTING_NAMES = Object.keys(SETTINGS) as SettingName[];
+
+/** The settings for which the flags of a cluster's first node are the defaults of all other nodes. */
+export const INHERITED_SETTINGS: readonly SettingName[] = ["cluster-base-url", "respawn-on-node-failure"];
 
 export function isSettingName(text: string): text is SettingName {
   return Object.hasOwn(SETTINGS, text);
@@ -112,6 +118,11 @@ function parseDomain(text: string): string {
 function parseMirror(text: string): string {
   const { url } = mirrorOf(text);
   if (!/^https?:$/.test(URL.parse(url)?.protocol ?? "")) throw new Error(`"${url}" is not an http(s) URL`);
+  return text;
+}
+
+function checkBoolean(text: string): string {
+  if (text !== "true" && text !== "false") throw new Error(`"${text}" is neither true nor false`);
   return text;
 }
 

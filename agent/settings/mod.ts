@@ -19,6 +19,7 @@ import {
 
 /** What this node knows of the cluster's settings. */
 export interface ClusterSettings {
+  /** The values of `hypercore settings set`, and those inherited from the flags of the cluster's first node. */
   inForce: SettingValues;
   /**
    * The quarantined settings, which a revoked node wrote. A setting that cannot be read is listed here too,
@@ -32,6 +33,8 @@ export interface ClusterSettings {
 /** The effective settings, in the form in which the subsystems use them. */
 export interface EffectiveSettings extends SiteSettings {
   baseDomain: string;
+  /** Whether this node also reschedules standalone workloads of failed nodes. It always replaces replicas of applications. */
+  respawns: boolean;
   /** Certificate authority for the domains of workloads; absent if this node orders no certificates. */
   acme?: AcmeConfig;
   /** Whether a certificate authority is set for the whole cluster, so that all nodes order certificates. */
@@ -40,7 +43,12 @@ export interface EffectiveSettings extends SiteSettings {
   registryMirrors: Readonly<Record<string, readonly string[]>>;
 }
 
-type Flags = Pick<AgentConfig, "settings" | "acmeCaCerts" | "acmeDnsCommand" | "proxyTls">;
+interface Flags extends Pick<AgentConfig, "settings" | "acmeCaCerts" | "acmeDnsCommand" | "proxyTls"> {
+  cluster: Pick<AgentConfig["cluster"], "respawn">;
+}
+
+/** Key in {@linkcode NodeSettings.ownDigests} for a base domain flag that yields to the cluster's value. */
+export const YIELDING_BASE_URL = "yielding-base-url";
 
 /** The settings of a running node. Until the first {@linkcode update}, only its flags are known. */
 export class NodeSettings {
@@ -62,8 +70,13 @@ export class NodeSettings {
   constructor(flags: Flags) {
     this.#flags = flags;
     this.#current = effectiveSettings(flags, this.#cluster);
+    const base = flags.settings["cluster-base-url"];
+    const published = {
+      ...winningFlags(flags),
+      ...base?.[0] === INSTALLED_BASE_URL && { [YIELDING_BASE_URL]: base },
+    };
     this.ownDigests = Object.fromEntries(
-      Object.entries(winningFlags(flags)).map(([name, values]) => [name, digestOf(values)]),
+      Object.entries(published).map(([name, values]) => [name, digestOf(values)]),
     );
   }
 
@@ -121,6 +134,7 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
   const values = { ...flags.settings, ...inForce, ...own };
   const [baseDomain = DEFAULT_BASE_URL] = values["cluster-base-url"] ?? [];
   const [hsts] = values.hsts ?? [];
+  const [respawn] = values["respawn-on-node-failure"] ?? [];
   // Use the cluster's ACME external account binding only if this node also uses the cluster's certificate
   // authority, because the binding is valid only there.
   if (inForce.acme !== undefined && inForce.acme[0] !== values.acme![0]) values["acme-eab"] = own["acme-eab"];
@@ -129,6 +143,7 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
   return {
     baseDomain,
     suspendedBaseDomain,
+    respawns: respawn === undefined ? flags.cluster.respawn : respawn === "true",
     // A quarantined base domain counts, so that the loss of the node that wrote it takes no site offline.
     areUrlsPublic: [values["cluster-base-url"]?.[0], suspendedBaseDomain].some(isPublicBase),
     hstsSeconds: hsts === undefined ? undefined : hstsSeconds(hsts),

@@ -3,13 +3,13 @@ import type { SettingValues } from "../config.ts";
 import { NodeSettings } from "./mod.ts";
 
 async function settingsOf(flags: SettingValues, inForce: SettingValues, suspended: SettingValues = {}) {
-  const settings = new NodeSettings({ settings: flags, acmeDnsCommand: "/dns" });
+  const settings = new NodeSettings({ settings: flags, cluster: { respawn: true }, acmeDnsCommand: "/dns" });
   await settings.update({ inForce, suspended, isComplete: true });
   return settings.current;
 }
 
 Deno.test("trusted proxies are unknown until a node has all records, or its own flag", async () => {
-  const settings = new NodeSettings({ settings: {} });
+  const settings = new NodeSettings({ settings: {}, cluster: { respawn: true } });
   assert.equal(settings.current.trustedProxies, "unknown");
   await settings.update({ inForce: { hsts: ["1d"] }, suspended: {}, isComplete: false });
   assert.equal(settings.current.trustedProxies, "unknown");

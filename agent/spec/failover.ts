@@ -62,8 +62,8 @@ export type FailoverBlocker =
   /** The workload's volumes are not mirrored. Only `node lost` can restore their backups. */
   | { reason: "no-mirror" }
   /**
-   * The workload does not fail over, because it belongs to no application and the agents run without
-   * `--respawn-on-node-failure`.
+   * The workload does not fail over, because it belongs to no application and the setting
+   * `respawn-on-node-failure` is off.
    */
   | { reason: "respawn-off" }
   /**

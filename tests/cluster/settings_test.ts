@@ -280,3 +280,64 @@ Deno.test("the first up with a domain offers HTTPS, whose terms --yes does not a
   assert.match(await ok(n1, "settings"), /^acme +- /m);
   assert.match(await ok(n1, "certificates"), /no HTTPS: no certificate authority is set/);
 });
+
+Deno.test("a node that joins has the first node's base URL and respawn", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const machines = new Map<TestNode, Machine>();
+  const start = async (name: string, settings: SettingValues, through?: TestNode) => {
+    const [joinToken, address] = through
+      ? JSON.parse(await ok(through, "join-token create --json")).join.split("@")
+      : [];
+    const machine = new Machine();
+    const options = machine.options({ settings }, {
+      respawn: true,
+      ...through && { joinToken, joins: [address] },
+    });
+    const [node] = stack.use(await startNodes([name], () => options)).nodes;
+    machines.set(node, machine);
+    return node;
+  };
+  const n1 = await start("n1", { "cluster-base-url": ["localhost"], "respawn-on-node-failure": ["false"] });
+  const n2 = await start("n2", {}, n1);
+  const n3 = await start("n3", { "cluster-base-url": ["own.test"], "respawn-on-node-failure": ["true"] }, n1);
+  await untilRecordsAgree([n1, n2, n3]);
+  const sites = () =>
+    Array.from(
+      machines.values(),
+      ({ proxy }) => [proxy.siteSettings.baseDomain, proxy.siteSettings.areUrlsPublic],
+    );
+  const untilRespawning = (names: string) =>
+    until(
+      `n1 knows that ${names} respawn`,
+      () =>
+        [...n1.running.cluster.membership.members().values()].filter(({ tags }) => tags.respawn === "1")
+          .map(({ name }) => name).sort().join() === names,
+    );
+
+  await t.step("its own flags win, and check names it", async () => {
+    await untilRespawning("n3");
+    assert.deepEqual(sites(), [["localhost", false], ["localhost", false], ["own.test", true]]);
+    assert.match(await ok(n2, "node info"), /^respawn +only replicas/m);
+    await until(
+      "check names n3",
+      async () =>
+        /: --cluster-base-url on n3; --respawn-on-node-failure on n3"/.test(
+          (await run(n2, "check --json")).output,
+        ),
+    );
+  });
+
+  await t.step("a setting wins over the first node's flag, until it is unset", async () => {
+    assert.match(await ok(n2, "settings set respawn-on-node-failure true"), /overrides this setting on n1;/);
+    await untilRespawning("n2,n3");
+    assert.match(await ok(n2, "node info"), /^respawn +all workloads/m);
+    await ok(n2, "settings unset respawn-on-node-failure");
+    await untilRespawning("n3");
+  });
+
+  await t.step("localhost outlasts the revocation of the first node", async () => {
+    isolate(n1, [n2, n3]);
+    assert.match((await run(n2, "members revoke n1")).output, /first-node\/respawn-on-node-failure: false/);
+    assert.deepEqual(sites()[1], ["localhost", false]);
+  });
+});

@@ -95,6 +95,12 @@ export class EnrolledNodes {
     return this.isEnforced && members.every(({ key }) => key === `${MEMBER_PREFIX}${nodeId}`);
   }
 
+  /** Returns whether a member was enrolled with a join token, which the first node of a cluster was not. */
+  hasUsedToken(nodeId: string): boolean {
+    const record = this.#options.records.get(`${MEMBER_PREFIX}${nodeId}`);
+    return record !== undefined && this.#read(record).joinToken !== "";
+  }
+
   /** Returns whether `nodeId` is the only member, and no other node can join without enrolment. */
   isAlone(nodeId: string): boolean {
     return !this.isOpen && this.isOnlyMember(nodeId);

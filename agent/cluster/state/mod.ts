@@ -37,6 +37,7 @@ import { ClusterView } from "./cluster_view.ts";
 import { ClusterCore } from "./core/cluster_core.ts";
 import type { StateSigner, StateVerifier } from "./core/contract.ts";
 import { isForeign, TAG } from "./core/tags.ts";
+import type { NodeSettings } from "../../settings/mod.ts";
 import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
 import { usualHopAddress } from "./routing/hop_port.ts";
@@ -57,6 +58,7 @@ const SNAPSHOT_FILE = "gossip.snapshot";
 
 export interface ClusterOptions {
   config: AgentConfig;
+  settings: Pick<NodeSettings, "current" | "listen">;
   nodeId: string;
   version: string;
   /**
@@ -141,6 +143,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     if (membership.serf.aliveCount > 1) await membership.leave();
   });
   const driver = afterLeave.use(new CoreDriver(core));
+  afterLeave.defer(followRespawn(options.settings, { membership, core, driver }));
   const events = new ClusterEvents(
     Date.now,
     (id) => eventName(core.reads.instances(id)[0]?.workload.sourceRequest),
@@ -204,6 +207,20 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   };
 }
 
+/** Passes each change of the setting `respawn-on-node-failure` to the core and to the other nodes, until the result is called. */
+function followRespawn(
+  settings: ClusterOptions["settings"],
+  { membership, core, driver }: Pick<Cluster, "membership" | "core" | "driver">,
+): () => void {
+  let respawns = settings.current.respawns;
+  return settings.listen(() => {
+    if (settings.current.respawns === respawns) return;
+    respawns = settings.current.respawns;
+    driver.input((nowMs) => core.setRespawn(nowMs, respawns));
+    membership.setTag(TAG.respawn, respawns ? "1" : undefined);
+  });
+}
+
 function startGossip(options: ClusterOptions): Promise<SerfMember> {
   const { nodeId, dir, automaticHost, hopPort, voterId, members, network, registry, log } = options;
   const { nodeName: name, settings: { acme }, acmeDnsCommand, cluster: config } = options.config;
@@ -219,7 +236,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       [TAG.arch]: HOST_ARCHITECTURE,
       [TAG.fingerprint]: network.fingerprint,
       ...(hopPort !== undefined && { [TAG.hopPort]: String(hopPort) }),
-      ...(config.respawn && { [TAG.respawn]: "1" }),
+      ...(options.settings.current.respawns && { [TAG.respawn]: "1" }),
       [TAG.voter]: voterId,
       ...(acme && { [TAG.certificates]: "1" }),
       ...(acmeDnsCommand && { [TAG.dnsChallenges]: "1" }),
@@ -263,7 +280,7 @@ async function startCore(options: ClusterOptions, membership: SerfMember): Promi
     lastProxyOf: (id) => usualHopAddress(options.members.knownAddressOf(id)),
     random: systemRandom(),
     nowMs: Date.now(),
-    respawn: config.respawn,
+    respawn: options.settings.current.respawns,
     respawnQuorum: config.quorum === "majority" ? "majority" : "none",
     awaited: await durable.takeLeftBehind(),
     tombstones: await durable.tombstones(),

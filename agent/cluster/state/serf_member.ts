@@ -191,6 +191,12 @@ export class SerfMember implements AsyncDisposable {
     return this.#participants = members;
   }
 
+  /** Announces a tag of this node, or withdraws the tag if `value` is undefined. */
+  setTag(name: string, value: string | undefined): void {
+    const { [name]: _before, ...others } = this.self.tags;
+    this.#serf.setTags(value === undefined ? others : { ...others, [name]: value });
+  }
+
   /** Re-evaluates `isMember` for all participants, and notifies the listeners. */
   membersChanged(): void {
     this.#members = undefined;

@@ -180,7 +180,7 @@ async function nodeInfo(
     cordoned: placement.local.isCordoned,
     clusterWorkloads: core.list().length,
     respawn: config.cluster.quorum,
-    respawnsAll: config.cluster.respawn,
+    respawnsAll: options.settings.current.respawns,
     quorumMembers: core.headcount.known,
     quorumAlive: core.headcount.alive,
     containerdVersion: containerd.version,

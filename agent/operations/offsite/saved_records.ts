@@ -16,7 +16,7 @@ import type { Records, RecordStore } from "../../cluster/records/records.ts";
 import { Closure, PortAccessSchema } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { closureOf } from "../../network/ports/access/decision.ts";
 import { PORT_ACCESS_PREFIX } from "../../network/ports/access/records.ts";
-import { SETTING_PREFIX } from "../settings/setting_records.ts";
+import { INHERITED_PREFIX, SETTING_PREFIX } from "../settings/setting_records.ts";
 import { awayFromHome } from "../../spec/home/home_paths.ts";
 
 const APP = "app/";
@@ -60,8 +60,10 @@ export function savedRecords(
     });
   // Include settings in the backup even if they are quarantined because a revoked node wrote them. Leaving
   // them out can be unsafe: without the list of trusted proxies, an IP allowlist could admit all clients of a
-  // load balancer.
-  const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ value }) => value !== undefined);
+  // load balancer. The first node's flags are left out, because a recovered cluster has another first node.
+  const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ key, value }) =>
+    value !== undefined && !key.startsWith(INHERITED_PREFIX)
+  );
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),
     ...[...COPIED, PORT_ACCESS_PREFIX, TOKEN, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) =>

@@ -1,7 +1,8 @@
 import { TAG } from "../../cluster/state/core/tags.ts";
+import { featureLevelOf, INHERITED_SETTINGS_LEVEL } from "../../cluster/state/core/upgrades.ts";
 import type { SettingName, SettingValues } from "../../config.ts";
-import { SETTING_NAMES } from "../../settings/definitions.ts";
-import { digestOf } from "../../settings/mod.ts";
+import { DEFAULT_RESPAWN, SETTING_NAMES } from "../../settings/definitions.ts";
+import { digestOf, YIELDING_BASE_URL } from "../../settings/mod.ts";
 
 /** A cluster member, with the key-value tags that it has published and signed. */
 export interface TaggedNode {
@@ -11,8 +12,8 @@ export interface TaggedNode {
 
 /**
  * Returns, for each setting, the sorted names of the nodes whose own flag differs from the cluster's value.
- * If the cluster has no value for a setting, returns all nodes that set the flag, unless every node sets the
- * same value.
+ * If the cluster has no value for a setting, returns all nodes whose flag differs from the default, unless
+ * every node sets the same value.
  */
 export function differingNodes(
   nodes: readonly TaggedNode[],
@@ -20,10 +21,16 @@ export function differingNodes(
 ): Map<SettingName, string[]> {
   const own = nodes.map(({ tags }) => new URLSearchParams(tags[TAG.settings]));
   const differing = new Map<SettingName, string[]>();
+  // Older releases do not publish a flag that yields, and would seem to differ from those that do.
+  const areUpgraded = nodes.every(({ tags }) => featureLevelOf(tags) >= INHERITED_SETTINGS_LEVEL);
   for (const setting of SETTING_NAMES) {
-    const digests = own.map((each) => each.get(setting));
     const values = cluster[setting];
-    const common = values ? digestOf(values) : new Set(digests).size === 1 ? digests[0] : undefined;
+    const countsYielding = setting === "cluster-base-url" && values === undefined && areUpgraded;
+    const digests = own.map((each) =>
+      each.get(setting) ?? (countsYielding ? each.get(YIELDING_BASE_URL) : null)
+    );
+    const usual = setting === "respawn-on-node-failure" ? digestOf([`${DEFAULT_RESPAWN}`]) : undefined;
+    const common = values ? digestOf(values) : new Set(digests).size === 1 ? digests[0] : usual;
     const names = nodes.filter((_, at) => digests[at] !== null && digests[at] !== common).map(({ name }) =>
       name
     );

@@ -1,9 +1,11 @@
 /**
  * Cluster-wide settings. `hypercore settings` stores each setting as a record (setting_records.ts). Every
  * node passes the records to its `NodeSettings`, from which the other subsystems read them. differences.ts
- * finds the nodes whose own flags override a setting.
+ * finds the nodes whose own flags override a setting. The cluster's first node also stores some of its flags,
+ * which the other nodes inherit while the setting is not set.
  */
 
+import { basename } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { RecordVersionSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import {
@@ -27,6 +29,7 @@ import {
   parseValues,
   readSettings,
   SETTING_PREFIX,
+  shareFlags,
   shownValues,
   writeSetting,
 } from "./setting_records.ts";
@@ -71,7 +74,10 @@ export class Settings implements Feature {
     },
   })];
   readonly recordKinds: RecordKinds = {
-    setting: ({ name, value }) => isSettingName(name) ? { detail: detailOf(name, value) } : {},
+    setting: ({ name, value }) => {
+      const setting = basename(name);
+      return isSettingName(setting) ? { detail: detailOf(setting, value) } : {};
+    },
     [`${SETTING_PREFIX}acme-eab`]: ({ value }) => ({
       detail: detailOf("acme-eab", value),
       remedy: "get a new key from the certificate authority, and run hypercore settings set acme-eab",
@@ -93,6 +99,7 @@ export class Settings implements Feature {
 
   /** Applies the cluster-wide settings to this node, before the node serves clients. */
   async start(): Promise<void> {
+    await this.#shareFlags();
     this.#isComplete = this.#hasAllRecords();
     await this.#follow();
     if (!this.#isComplete) void this.#awaitRecords();
@@ -110,6 +117,16 @@ export class Settings implements Feature {
   [Symbol.asyncDispose](): Promise<void> {
     this.#stopListening();
     return Promise.resolve();
+  }
+
+  /** On the cluster's first node, passes its flags on to the other nodes. After a failure, the next start tries again. */
+  async #shareFlags(): Promise<void> {
+    const { cluster: { records, members }, hasJoined } = this.options;
+    const { nodeId, config, log } = this.node;
+    if (hasJoined || members.enrolled.hasUsedToken(nodeId)) return;
+    await shareFlags(records, config.settings).catch((error) =>
+      log.error("cannot pass this node's settings on to the other nodes", { reason: reasonOf(error) })
+    );
   }
 
   #list() {

@@ -3,21 +3,64 @@ import { SettingRecordSchema } from "../../../proto/gen/hypercore/v1/settings_pb
 import { bareHost, isLoopback } from "../../../runtime/lib/hosts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import type { SettingName } from "../../config.ts";
-import { accountBindingOf, mirrorOf, SETTING_NAMES, SETTINGS } from "../../settings/definitions.ts";
+import type { SettingName, SettingValues } from "../../config.ts";
+import {
+  accountBindingOf,
+  DEFAULT_RESPAWN,
+  INHERITED_SETTINGS,
+  INSTALLED_BASE_URL,
+  mirrorOf,
+  SETTING_NAMES,
+  SETTINGS,
+} from "../../settings/definitions.ts";
 import type { ClusterSettings } from "../../settings/mod.ts";
 
 export const SETTING_PREFIX = "setting/";
+/** Prefix of the records with the flags of the cluster's first node; see {@linkcode INHERITED_SETTINGS}. */
+export const INHERITED_PREFIX = `${SETTING_PREFIX}first-node/`;
 /** Maximum number of values per setting, and maximum length of a value in characters. */
 export const MAX_SETTING_VALUES = 256, MAX_VALUE_CHARS = 1_024;
 
-/** Returns the cluster's settings from this node's records. */
-export function readSettings(
-  records: Pick<RecordStore, "get" | "read" | "table">,
-): Omit<ClusterSettings, "isComplete"> {
-  const all: Omit<ClusterSettings, "isComplete"> = { inForce: {}, suspended: {} };
-  for (const name of SETTING_NAMES) {
-    const record = records.table.get(SETTING_PREFIX + name);
+type StoredSettings = Omit<ClusterSettings, "isComplete">;
+type ReadableRecords = Pick<RecordStore, "get" | "read" | "table">;
+
+/** Returns the cluster's settings from this node's records. A setting that is not set has the first node's value, if any. */
+export function readSettings(records: ReadableRecords): StoredSettings {
+  const all = readRecords(records, { prefix: SETTING_PREFIX, names: SETTING_NAMES });
+  const names = INHERITED_SETTINGS.filter((name) => !(name in all.inForce));
+  const inherited = readRecords(records, { prefix: INHERITED_PREFIX, names });
+  for (const name of names) {
+    const quarantined = inherited.suspended[name];
+    // "localhost" grants nothing, so the revocation of the first node need not change the URLs.
+    const values = quarantined?.[0] === INSTALLED_BASE_URL ? quarantined : inherited.inForce[name];
+    if (values !== undefined) all.inForce[name] = values;
+    else if (quarantined !== undefined) all.suspended[name] ??= quarantined;
+  }
+  return all;
+}
+
+/** Stores the flags of the cluster's first node for the other nodes to inherit. Writes only what has changed. */
+export async function shareFlags(
+  records: ReadableRecords & Pick<RecordStore, "put" | "remove">,
+  flags: SettingValues,
+): Promise<void> {
+  const { inForce } = readRecords(records, { prefix: INHERITED_PREFIX, names: INHERITED_SETTINGS });
+  for (const name of INHERITED_SETTINGS) {
+    const [value] = flags[name] ?? [];
+    const isDefault = value === undefined ||
+      name === "respawn-on-node-failure" && value === `${DEFAULT_RESPAWN}`;
+    if (!isDefault && value === inForce[name]?.[0]) continue;
+    await writeSetting(records, { prefix: INHERITED_PREFIX, name, values: isDefault ? [] : [value] });
+  }
+}
+
+function readRecords(
+  records: ReadableRecords,
+  { prefix, names }: { prefix: string; names: readonly SettingName[] },
+): StoredSettings {
+  const all: StoredSettings = { inForce: {}, suspended: {} };
+  for (const name of names) {
+    const record = records.table.get(prefix + name);
     if (record?.value === undefined) continue;
     const values = records.read(record, (value) => decodeSetting(name, value));
     all[values && records.get(record.key) ? "inForce" : "suspended"][name] = values ?? [];
@@ -28,11 +71,11 @@ export function readSettings(
 /** Stores a setting's values, as returned by {@linkcode parseValues}. An empty list removes the setting. */
 export async function writeSetting(
   records: Pick<RecordStore, "put" | "remove">,
-  { name, values }: { name: SettingName; values: string[] },
+  { prefix = SETTING_PREFIX, name, values }: { prefix?: string; name: SettingName; values: string[] },
 ): Promise<void> {
-  if (values.length === 0) return await records.remove(SETTING_PREFIX + name);
+  if (values.length === 0) return await records.remove(prefix + name);
   const value = toBinary(SettingRecordSchema, create(SettingRecordSchema, { values }));
-  await records.put(SETTING_PREFIX + name, value, { isSecret: true });
+  await records.put(prefix + name, value, { isSecret: true });
 }
 
 /**

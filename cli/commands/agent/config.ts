@@ -5,7 +5,7 @@ import {
   parseGossipKey,
   parseJoin,
 } from "../../../agent/cluster/members/join_address.ts";
-import { SETTINGS } from "../../../agent/settings/definitions.ts";
+import { DEFAULT_RESPAWN, SETTINGS } from "../../../agent/settings/definitions.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
 import { ingressConfig } from "./ingress_options.ts";
@@ -169,7 +169,7 @@ function clusterConfig(
     tags,
     allowsOriginals: options.allowOriginalNodes === true,
     requireSigned: options.requireSigned === true,
-    respawn: options.respawnOnNodeFailure === true,
+    respawn: DEFAULT_RESPAWN,
     quorum: options.respawnQuorum,
     tunnel: options.tunnel,
   };
@@ -198,6 +198,7 @@ function settingFlags(options: AgentOptions, readTextFile: (path: string) => str
     "cluster-base-url": options.clusterBaseUrl,
     "hsts": options.hsts,
     "registry-mirror": options.registryMirror,
+    "respawn-on-node-failure": options.respawnOnNodeFailure?.toString(),
     "trusted-proxy": options.trustedProxy,
   } satisfies Record<keyof SettingValues, unknown>;
   return Object.fromEntries(

@@ -356,7 +356,7 @@ function addProxyOptions(command: Command) {
     .addOption(
       parsed(
         "--cluster-base-url <domain>",
-        `base domain of the workloads' URLs, which are <name>.<domain> (default: the cluster's setting, or ${DEFAULT_BASE_URL})`,
+        `base domain of the workloads' URLs, which are <name>.<domain> (default: as in the cluster, or ${DEFAULT_BASE_URL})`,
         SETTINGS["cluster-base-url"].parse,
       ),
     )
@@ -488,9 +488,10 @@ function addMembershipOptions(command: Command) {
     .addOption(
       new Option(
         "--respawn-on-node-failure",
-        "when a node dies, restart its standalone workloads (from spawn) on other nodes too, as is always done for Compose services",
+        "when a node dies, restart its standalone workloads (from spawn) on other nodes too, as is always done for Compose services (default: as in the cluster, or on)",
       ),
     )
+    .addOption(new Option("--no-respawn-on-node-failure", "restart only the Compose services of a dead node"))
     .addOption(
       new Option(
         "--respawn-quorum <rule>",

@@ -60,7 +60,8 @@ import { versionInfo } from "../../version.ts";
 import { managedDirectoriesBlocker } from "../../../agent/storage/managed_directories/whole_node.ts";
 import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 
-const NO_CHANGE = "nothing to change\n";
+export const NO_CHANGE = "nothing to change\n";
+const CLIENT_HINT = ". For only the client, add --prefix ~/.local, or PREFIX=~/.local with make";
 const NEXT_STEP =
   'Next, run "sudo hypercore up" in the directory of a Compose file. Add --from-docker if Docker runs that project.\n';
 const NEXT_STEP_AFTER_JOIN = `Next, run "sudo hypercore node list" to see the cluster's nodes.\n`;
@@ -70,23 +71,26 @@ export interface InstallOptions extends Layout {
   dryRun?: true;
 }
 
+/** The flags of `hypercore install`. */
+export interface InstallFlags extends InstallOptions, IngressFlags {
+  advertiseAddr?: AdvertiseAddress;
+  binary?: string;
+  dataDir?: string;
+  join?: string;
+  vm?: true;
+  yes?: true;
+}
+
 /**
  * Runs `hypercore install`: gets missing packages, copies the executable, creates the systemd service and starts it. Changes only what
  * is missing or outdated.
  */
 export async function install(
-  given: InstallOptions & IngressFlags & {
-    advertiseAddr?: AdvertiseAddress;
-    binary?: string;
-    dataDir?: string;
-    join?: string;
-    vm?: true;
-    yes?: true;
-  },
+  given: InstallFlags,
   io: Io,
   machine = thisMachine(given),
 ): Promise<number> {
-  checkRoot(machine, given);
+  checkRoot(machine, given, CLIENT_HINT);
   const options = hasPackage(machine, given) ? await forPackage(given, { io, machine }) : given;
   // With `--root`, as when building a package, do not copy the build machine's proxy settings.
   const proxy = given.root ? undefined : checkedProxy(io.environment());
@@ -188,7 +192,7 @@ export async function uninstall(
   io: Io,
   machine = thisMachine(options),
 ): Promise<number> {
-  checkRoot(machine, options);
+  checkRoot(machine, options, CLIENT_HINT);
   if (hasPackage(machine, options)) {
     throw new CommandError(
       'Cannot uninstall: hypercore was installed as a package; run "apt-get remove hypercore"',
@@ -363,14 +367,14 @@ export function thisMachine({ root = "" }: InstallOptions): Machine {
 }
 
 /** Throws {@linkcode CommandError} if the command would change the system without being root. */
-export function checkRoot({ root }: Machine, { dryRun }: InstallOptions): void {
+export function checkRoot({ root }: Machine, { dryRun }: InstallOptions, hint = ""): void {
   if (root === "" && !dryRun && Deno.uid() !== 0) {
-    throw new CommandError("this changes the system; run it as root (sudo)");
+    throw new CommandError(`this changes the system; run it as root (sudo)${hint}`);
   }
 }
 
 /** Executes the installation steps and prints each one. With `--dry-run`, only prints them. */
-async function run(
+export async function run(
   steps: readonly Step[],
   { options, io, machine }: { options: InstallOptions; io: Io; machine: Machine },
 ): Promise<void> {

@@ -112,7 +112,7 @@ Deno.test("install starts the service once, and keeps the user's settings", asyn
   assert.throws(() => machine.read("/etc/default/hypercore"), Deno.errors.NotFound);
   await machine.run(install, { binary, join: "n1:7946" });
   assert.match(machine.read("/etc/default/hypercore"), /^HYPERCORE_JOIN=n1:7946$/m);
-  assert.match(machine.read("/etc/default/hypercore"), /^HYPERCORE_RESPAWN_ON_NODE_FAILURE=true$/m);
+  assert.doesNotMatch(machine.read("/etc/default/hypercore"), /^HYPERCORE_(RESPAWN|CLUSTER_BASE_URL)/m);
   const { mode } = Deno.statSync(`${machine.root}/etc/default/hypercore`);
   assert.equal(mode! & 0o777, 0o600, "it can contain tokens and keys");
   assert.match(

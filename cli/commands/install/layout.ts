@@ -98,20 +98,24 @@ export function executablePath({ prefix }: Layout): string {
   return `${prefix}/bin/hypercore`;
 }
 
-/**
- * Returns the text files of the installation. The shell completion files call the installed executable, so they always match its
- * version.
- */
+/** Returns the text files of the installation. */
 export function installedFiles(layout: Layout, given: GivenSettings = {}): InstalledFile[] {
-  const share = `${layout.prefix}/share`;
-  // Debian's zsh searches site-functions only under /usr/local.
-  const zshDirectory = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
   return [
     { path: SETTINGS_PATH, text: settings(given), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
     ...directoriesUnitFiles(layout),
     ...given.dataMount ? [dataDiskFile(given.dataMount)] : [],
+    ...completionFiles(layout),
+  ];
+}
+
+/** Returns the shell completion files. They call the installed executable, so they always match its version. */
+export function completionFiles({ prefix }: Layout): InstalledFile[] {
+  const share = `${prefix}/share`;
+  // Debian's zsh searches site-functions only under /usr/local.
+  const zshDirectory = prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
+  return [
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/${zshDirectory}/_hypercore`,
@@ -150,7 +154,8 @@ function settings(
 
 # DNS zone of the workloads. "localhost" is only for browsers on this machine, and only holds until the cluster has a zone:
 # "hypercore settings set cluster-base-url apps.example.org", with *.apps.example.org pointed at the nodes.
-HYPERCORE_CLUSTER_BASE_URL=${INSTALLED_BASE_URL}
+# A node that joins takes the zone from the cluster.
+${line("cluster-base-url", join === undefined ? INSTALLED_BASE_URL : undefined, "apps.example.org")}
 
 # Where the node keeps its keys, images and volumes, and the mount point for which it waits. "hypercore install --data-dir" sets both.
 ${line("data-dir", dataDir, DEFAULT_DATA_DIR)}
@@ -165,9 +170,6 @@ ${line("advertise-addr", advertiseAddr, "203.0.113.7")}
 # How clients find a live node: an unused address of the LAN, or a program that changes DNS records or a cloud's floating address.
 ${line("floating-address", floatingAddress, "10.0.0.100")}
 ${line("entry-command", entryCommand, "/etc/hypercore/entry")}
-
-# Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
-HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 `;
 }
 

@@ -2,6 +2,7 @@
  * `install` and `uninstall`, which manage the agent as a systemd service on this machine.
  * layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
  * machine.ts inspects the machine and executes the steps. packages.ts gets what is missing, proxy.ts passes a proxy on to the agent, and vm.ts is `install --vm`.
+ * client.ts installs only the client, for an ordinary user.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -26,9 +27,20 @@ function absolutePath(text: string): string {
   return text;
 }
 
+/** Parses the value of `--prefix`. Expands `~`, which sh and zsh leave as it is in `make install PREFIX=~/.local`. */
+function prefixPath(text: string, io: Io): string {
+  const home = io.env("HOME");
+  return absolutePath(home && /^~(\/|$)/.test(text) ? home + text.slice(1) : text);
+}
+
+/** Whether an ordinary user has chosen a prefix, and so means only the client. */
+function isForClient({ prefix, root }: { prefix: string; root?: string }): boolean {
+  return Deno.uid() !== 0 && !root && prefix !== DEFAULT_LAYOUT.prefix;
+}
+
 /** Adds the commands that install and remove the agent on this machine. */
 export function addInstallCommands(program: Command, io: Io, finish: Finish): void {
-  addLayoutOptions(program.command("install")).description(
+  addLayoutOptions(program.command("install"), io).description(
     "install Hypercore on this machine as a systemd service, and start it",
   )
     .addOption(
@@ -56,30 +68,38 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(onlyFlag(new Option("--vm", "also install or update the software that microVMs need")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .action(async (options) => {
+      if (isForClient(options)) return finish(await (await import("./client.ts")).installClient(options, io));
       const { install } = await import("./install.ts");
       finish(await install(options, io));
     });
   const removal = program.command("uninstall").description(
     "remove Hypercore's systemd service and executable from this machine; its data is kept",
   );
-  const layout = addLayoutOptions(removal);
+  const layout = addLayoutOptions(removal, io);
   addLocalOptions(removal).option(
     "--force",
     "uninstall even if workloads are running or migrated projects are blocked in Docker; they keep running and stay blocked",
   )
     .action(async (options) => {
+      if (isForClient(layout.opts())) {
+        return finish(await (await import("./client.ts")).uninstallClient(layout.opts(), io));
+      }
       const { uninstall } = await import("./install.ts");
       finish(await uninstall({ ...options, ...layout.opts() }, io));
     });
 }
 
 /** Adds `--dry-run`, and the flags that say where the agent is installed. */
-export function addLayoutOptions(command: Command) {
+export function addLayoutOptions(command: Command, io: Io) {
   return command
     .option("--dry-run", "show what would change, without changing anything")
     .addOption(
       onlyFlag(
-        parsed("--prefix <dir>", "installation prefix, which contains bin and share", absolutePath).default(
+        parsed(
+          "--prefix <dir>",
+          "installation prefix, which contains bin and share; without root, for the client alone",
+          (text) => prefixPath(text, io),
+        ).default(
           DEFAULT_LAYOUT.prefix,
         ),
       ),

@@ -46,9 +46,10 @@ export async function settingsList(options: Options, io: Io): Promise<number> {
 export async function settingsSet({ name, values }: Change, options: Options, io: Io): Promise<number> {
   const change = { name, values: values.flatMap((text) => apiValues(name, text, io)) };
   const { setting, pendingNodes } = await changeSetting(change, { api: connectApi(options, io), io });
+  const source = values.length === 0 ? ", as the flag of the cluster's first node says" : "";
   await io.out(
     options.json ? `${JSON.stringify({ ...settingJson(setting), pendingNodes }, null, 2)}\n` : formatLines([
-      setting.values.length === 0 ? `${name} is not set` : `${name} is ${setting.values.join(" ")}`,
+      setting.values.length === 0 ? `${name} is not set` : `${name} is ${setting.values.join(" ")}${source}`,
     ]),
   );
   return exitCode.ok;

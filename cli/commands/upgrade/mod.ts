@@ -24,7 +24,7 @@ export function addUpgradeCommands(program: Command, io: Io, finish: Finish): vo
   const command = program.command("upgrade").description(
     "upgrade Hypercore on this node or all nodes; rolls back if the new agent fails",
   );
-  const layout = addLayoutOptions(command);
+  const layout = addLayoutOptions(command, io);
   const client = addClientOptions(command);
   addFileOptions(command)
     .addOption(onlyFlag(new Option("--all", "upgrade all nodes over ssh, one at a time").conflicts("root")))
@@ -70,7 +70,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     .description(
       "print this node's identity and how Hypercore is installed on it; run over ssh by upgrade --all",
     );
-  const described = addLayoutOptions(describe);
+  const described = addLayoutOptions(describe, io);
   addLocalOptions(describe).action(async (options) => {
     const { describeInstallation } = await import("./this_node.ts");
     finish(await describeInstallation({ ...options, ...described.opts() }, io));
@@ -79,7 +79,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     .description(
       "test a new version, and keep a copy of the installed version; run over ssh by upgrade --all",
     );
-  const prepared = addLayoutOptions(prepare);
+  const prepared = addLayoutOptions(prepare, io);
   addFileOptions(prepare).action(async (options) => {
     const { prepareUpgrade } = await import("./this_node.ts");
     finish(await prepareUpgrade({ ...options, ...prepared.opts() }, io));

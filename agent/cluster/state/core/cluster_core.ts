@@ -175,6 +175,14 @@ export class ClusterCore {
     });
   }
 
+  /** Sets whether this node also reschedules standalone workloads of failed nodes. */
+  setRespawn(nowMs: number, respawn: boolean): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      this.#context.respawn = respawn;
+      this.#rankingChanged();
+    });
+  }
+
   /**
    * Handles a change of the membership. `members` is the complete list, including this node. The workloads of
    * a failed node are passed to {@linkcode Failover.check}, and lose their routes unless the node's proxy is

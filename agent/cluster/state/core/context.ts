@@ -84,7 +84,7 @@ export class CoreContext {
   readonly ring: WatchRing;
   readonly requests: StoredRequests;
   /** Whether this node also reschedules standalone workloads of failed nodes. */
-  readonly respawn: boolean;
+  respawn: boolean;
   /**
    * Ids of the members that are presumed stopped rather than failed until they are seen again; see
    * `AbsentNode.isAwaited`.

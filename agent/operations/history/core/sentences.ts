@@ -146,7 +146,7 @@ const BLOCKERS: Partial<Record<Outcome, string>> = {
   "named-node": "it is bound to that node",
   "restart-no": `its restart policy is "no"`,
   "agent-stopped": "the node was stopped on purpose",
-  "respawn-off": "the agents run without --respawn-on-node-failure",
+  "respawn-off": "the setting respawn-on-node-failure is off",
   "ended": "it had already exited",
   "no-majority": "a failover needs more than half of the nodes",
 };

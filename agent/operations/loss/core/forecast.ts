@@ -532,7 +532,7 @@ function ownBlocker(
     case "respawn-off":
       return {
         reason: "no other node reschedules workloads that were started with spawn",
-        remedy: "run the agents with --respawn-on-node-failure",
+        remedy: 'run "hypercore settings set respawn-on-node-failure true"',
       };
   }
 }
