@@ -29,7 +29,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         flags: ["--cluster-bind-addr", `${TestLan.address(i)}:7946`, "--profile", "lan", ...flags],
       }),
     );
-  const n1 = await prepare(0);
+  // The other nodes inherit the flag, so a killed agent's workload stays on its node.
+  const n1 = await prepare(0, "--no-respawn-on-node-failure");
   await n1.run();
 
   await step(
