@@ -37,6 +37,7 @@ import { redactForReaders } from "./read_role.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
+import { announceNodes } from "./tls/api_nodes.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
 
 /**
@@ -67,7 +68,7 @@ export interface ApiHandlerOptions {
   guard: GuardPolicy;
   audit: Audit;
   view: ScopeView;
-  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "hasWorseLink" | "headcount">;
+  core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "hasWorseLink" | "headcount" | "nodes">;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   log: Log;
   /** Called with the outcome of each API call. */
@@ -100,6 +101,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
       guardHostPrivileges(table, view),
       guardLink(table, core),
       warnOfMinority(table, core),
+      announceNodes(() => core.nodes()),
       guardDisk(table, ballast),
     ],
   });

@@ -31,6 +31,7 @@ import { apiHandler } from "./handler.ts";
 import { listenHttp } from "./http/server.ts";
 import { listenApi } from "./listener.ts";
 import { OpenCalls } from "./open_calls.ts";
+import { apiTags } from "./tls/api_nodes.ts";
 import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certificate.ts";
 import { lockToken } from "./token.ts";
 import { ApiTokens, openTokens, type Tokens } from "./tokens/mod.ts";
@@ -90,6 +91,8 @@ export interface ApiOptions {
 export interface Api extends AsyncDisposable {
   apiAddress: HostPort;
   httpAddress: HostPort;
+  /** The tags that the API adds to this node's published state. */
+  tags: Record<string, string>;
   /** Returns the pin of the self-signed certificate; undefined if the operator provides the certificate or there is no TLS. */
   pin(): Promise<string> | undefined;
   /**
@@ -156,8 +159,10 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   // Cancel all calls at shutdown. This is registered last and therefore runs first, so that streams end
   // before the ports close.
   stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
+  const tags = await apiTags({ ...config.grpcBindAddr, port: grpc.address.port }, tls);
   const owned = stack.move();
   return {
+    tags,
     apiAddress: grpc.address,
     httpAddress: http.address,
     pin: () => tls?.isOwn ? key.pin() : undefined,

@@ -41,6 +41,7 @@ export class LaterSubsystems {
     discovery?: PrivateNetworks;
     subsystems?: ClusterSubsystems;
     api?: Promise<Api>;
+    apiTags?: Api["tags"];
   } = {};
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   isServing = false;
@@ -82,6 +83,7 @@ export class LaterSubsystems {
     await this.opened.subsystems?.storage.garbage.reclaim(disk, bytes);
   readonly reclaimIfLow = (levels: DiskLevels) =>
     this.opened.subsystems?.storage.garbage.reclaimIfLow(levels) ?? false;
+  readonly apiTags = () => this.opened.apiTags ?? {};
   readonly hopPort = () => this.opened.subsystems?.cluster.hop.port;
   readonly transfers = () => this.opened.subsystems?.scheduling.transfers.calls;
   readonly shareWriters = () => this.opened.subsystems?.scheduling.placement.shareWriters;

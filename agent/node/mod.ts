@@ -205,6 +205,7 @@ export async function startNode(
     discovery,
     entry: network.entry,
     portAccess: network.portAccess,
+    apiTags: later.apiTags,
   });
   stack.use(
     guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, store: desired.apps, log }),
@@ -259,7 +260,9 @@ export async function startNode(
   const ready = () => requireReady(machine, addresses);
   const api = openApi(node, { ...machine, cluster, scheduling, tokens, audit, addresses, ready, metrics });
   later.opened.api = api;
-  const { apiAddress, httpAddress } = stack.use(await api);
+  const { apiAddress, httpAddress, tags } = stack.use(await api);
+  later.opened.apiTags = tags;
+  later.onChange();
   later.endStart();
   // On disposal, first hand the ingress over to another node, while this node can still serve clients.
   stack.defer(() => network.entry.resign());

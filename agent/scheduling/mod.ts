@@ -87,6 +87,8 @@ export interface SchedulingOptions {
   discovery: PrivateNetworks;
   entry: Ingress;
   portAccess: PortAccessRecorder;
+  /** Returns the tags that the API adds to this node's published state. */
+  apiTags: () => Record<string, string>;
 }
 
 export interface SchedulingSubsystem {
@@ -258,6 +260,7 @@ function openPlacementAndMoves(
     checkMounts: (request) =>
       requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
     diskTags: () => ({
+      ...options.apiTags(),
       ...options.storage.writeLosses.tags,
       ...logTag(options.engine.listLogs(), {
         isStopped: (id) => core.isStopped(id),

@@ -28,6 +28,10 @@ export interface ApiSessionOptions extends Http2LinkOptions {
    * Opens the TCP connection below TLS, for example through a proxy. By default, the connection is direct.
    */
   tunnel?: () => Promise<net.Socket>;
+  /** The name that a trusted certificate must be valid for; the URL's host by default. */
+  certificateName?: string;
+  /** Returns the origin of the server that `dial` has connected to, if that can differ from the URL. */
+  dialedOrigin?: () => string;
   /** Opens a connection; {@linkcode dialApi} by default. */
   dial?: () => Promise<Duplex>;
 }
@@ -76,9 +80,17 @@ export class ApiSession {
 
   async #connect(): Promise<Http2Link> {
     const socket = await (this.#options.dial?.() ?? dialApi(this.#url, this.#options));
-    return await Http2Link.connect(this.authority, () => socket, this.#options);
+    return await Http2Link.connect(
+      this.#options.dialedOrigin?.() ?? this.authority,
+      () => socket,
+      this.#options,
+    );
   }
 }
+
+type DialOptions = Pick<ApiSessionOptions, "pin" | "ca" | "tunnel" | "certificateName"> & {
+  signal?: AbortSignal;
+};
 
 /**
  * Opens a connection for HTTP/2 to an API server, and verifies the server's certificate if the URL uses TLS.
@@ -86,16 +98,17 @@ export class ApiSession {
  */
 export async function dialApi(
   url: URL,
-  { pin, ca, tunnel }: Pick<ApiSessionOptions, "pin" | "ca" | "tunnel">,
+  options: DialOptions,
 ): Promise<net.Socket> {
+  const { pin } = options;
   if (url.protocol === "http:") return await openTcp(url);
-  if (pin === undefined) return await openTls(url, { isPinned: false, ca, tunnel });
-  const socket = await openTls(url, { isPinned: true, tunnel });
+  if (pin === undefined) return await openTls(url, { ...options, isPinned: false });
+  const socket = await openTls(url, { ...options, isPinned: true });
   const certificate = new X509Certificate(socket.getPeerCertificate().raw);
   if (pinOf(certificate.publicKey) === pin) return socket;
   socket.destroy();
   try {
-    return await openTls(url, { isPinned: false, tunnel });
+    return await openTls(url, { ...options, isPinned: false });
   } catch (error) {
     throw new Error(
       "its certificate does not have the expected key, and no trusted authority has signed it",
@@ -113,19 +126,25 @@ function openTcp(url: URL): Promise<net.Socket> {
 /** Opens a TLS connection. With `isPinned`, the certificate is not verified, so the caller must compare its key with the pin. */
 async function openTls(
   url: URL,
-  { isPinned, ca, tunnel }: Pick<ApiSessionOptions, "ca" | "tunnel"> & { isPinned: boolean },
+  { isPinned, ca, tunnel, certificateName, signal }: DialOptions & { isPinned: boolean },
 ): Promise<tls.TLSSocket> {
   const host = bareHost(url);
+  const name = certificateName ?? host;
+  // TLS cannot ask a server for the certificate of another IP address.
+  if (!isPinned && isIP(name) !== 0 && name !== host) throw new Error(`its certificate is for ${name}`);
   const socket = tls.connect({
     host,
     port: Number(url.port || 443),
-    ...(isIP(host) === 0 && { servername: host }),
+    ...(isIP(name) === 0 && { servername: name }),
     ...(tunnel !== undefined && { socket: await tunnel() }),
     ...(!isPinned && { ca: ca ?? [...tls.getCACertificates("default"), ...machineAuthorities()] }),
     ALPNProtocols: ["h2"],
     minVersion: "TLSv1.2",
     rejectUnauthorized: !isPinned,
   });
+  const cancel = () => socket.destroy(new Error("the attempt was canceled"));
+  if (signal?.aborted) queueMicrotask(cancel);
+  signal?.addEventListener("abort", cancel);
   return await opened(socket, "secureConnect");
 }
 

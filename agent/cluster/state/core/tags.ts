@@ -63,6 +63,11 @@ export const TAG = {
    * state.
    */
   featureLevel: "hc.features",
+  /**
+   * Where other machines reach the node's API over TLS, as `PORT,HOST,CERTIFICATE_NAME`. An empty host stands
+   * for the node's advertised address. Published only in the node's signed state.
+   */
+  api: "hc.api",
 } as const;
 
 /**
