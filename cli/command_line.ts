@@ -1,4 +1,5 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
+import { announceCluster } from "./commands/contexts/announce.ts";
 import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
 import { currentSpelling, suggestedCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode, type Finish } from "./exit.ts";
@@ -23,9 +24,10 @@ export async function runCommandLine(
   let code: number = exitCode.failed;
   const pending: Promise<void>[] = [];
   const program = await declare(io, (finished) => code = finished);
-  program.hook("preAction", (root, command) => {
+  program.hook("preAction", async (root, command) => {
     Object.assign(io, displayOf({ ...root.opts(), ...command.opts() }));
-    return applySettings(command, { io, settingNames });
+    await applySettings(command, { io, settingNames });
+    await announceCluster(command, io);
   });
   configure(program, pending, io);
   try {

@@ -3,6 +3,7 @@ import type { Socket } from "node:net";
 import type { Interceptor, Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { ApiSession, type ApiSessionOptions, dialApi } from "../../agent/api/tls/api_session.ts";
+import type { Dial, Failover } from "./failover.ts";
 import { type LocalTransportOptions, PING_INTERVAL_MS } from "./local_transport.ts";
 import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
 
@@ -11,6 +12,8 @@ export interface Http2ApiOptions
   /** The command's environment variables, which may configure an HTTP proxy. */
   env: Record<string, string>;
   interceptors: Interceptor[];
+  /** Chooses the node for each connection. Without it, all connections go to the URL. */
+  failover?: Failover;
   /** Receives a function that closes the connection. */
   onConnect?: (close: () => void) => void;
 }
@@ -26,11 +29,19 @@ export interface Http2Api {
  * command's CPU time, so import this module lazily.
  */
 export function openHttp2Api(url: URL, options: Http2ApiOptions): Http2Api {
-  const { env, interceptors, pin, ca, onConnect, checkServer } = options;
-  const proxy = proxyFor(url, { env, ownAddresses: Deno.networkInterfaces().map(({ address }) => address) });
-  const tunnel = proxy && (() => openTunnel(url, proxy));
-  const dial = async () => checkedSocket(await dialApi(url, { pin, ca, tunnel }), checkServer);
-  const sessionManager = new ApiSession(url, { dial, pingIntervalMs: PING_INTERVAL_MS });
+  const { env, pin, ca, onConnect, checkServer, failover } = options;
+  const interceptors = failover ? [...options.interceptors, failover.learn] : options.interceptors;
+  const ownAddresses = Deno.networkInterfaces().map(({ address }) => address);
+  const dial: Dial = async ({ url, proof }, signal) => {
+    const proxy = proxyFor(url, { env, ownAddresses });
+    const tunnel = proxy && (() => openTunnel(url, proxy));
+    return checkedSocket(await dialApi(url, { pin, ca, tunnel, signal, ...proof }), checkServer);
+  };
+  const sessionManager = new ApiSession(url, {
+    dial: () => failover?.connect(dial) ?? dial({ url }),
+    dialedOrigin: failover && (() => failover.current.url.origin),
+    pingIntervalMs: PING_INTERVAL_MS,
+  });
   onConnect?.(() => sessionManager.close());
   return {
     transport: createGrpcTransport({ baseUrl: url.origin, interceptors, sessionManager }),

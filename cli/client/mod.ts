@@ -1,7 +1,7 @@
 /**
  * The client of an agent's API: address, token, TLS, timeouts, and the messages for failed calls.
  * A command calls a method as `api.client(Service).method(request)`; the agent implements the same generated `Service`.
- * names.ts resolves the names of applications and workloads. ssh_api.ts reaches an agent through ssh.
+ * failover.ts chooses the node of a context. names.ts resolves the names of applications and workloads. ssh_api.ts reaches an agent through ssh.
  */
 
 import { X509Certificate } from "node:crypto";
@@ -21,6 +21,7 @@ import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
+import { describeTarget, Failover, NoNodeError } from "./failover.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { TlsRequiredError } from "./http2_exchange.ts";
 import { checkLocalServer } from "./local_server.ts";
@@ -59,8 +60,12 @@ export interface Api {
    * signal.
    */
   failure(action: string, interrupt?: Interrupt): (error: unknown) => never;
-  /** Address of the agent, for error messages. */
-  address: string;
+  /** Address of the agent. It changes when a context fails over. */
+  readonly address: string;
+  /** Set if the address comes from a saved context: its name, and a description of the node for error messages. */
+  readonly context?: { name: string; node: string };
+  /** Whether the agent is on another machine, and is called without TLS or ssh. */
+  readonly isUnencrypted?: boolean;
 }
 
 /**
@@ -69,7 +74,7 @@ export interface Api {
  */
 export function connectApi(options: ClientOptions, io: Io): Api {
   const destination = sshDestination(options);
-  const { http2, local, authorization, address } = destination === undefined
+  const { http2, local, authorization, address, failover, isUnencrypted } = destination === undefined
     ? directRoute(options, io)
     : sshRoute(destination, { token: options.token, io });
   const transport: Transport = {
@@ -84,19 +89,27 @@ export function connectApi(options: ClientOptions, io: Io): Api {
       const failed = () => apiError(action, api, error);
       throw interrupt?.error(action, failed) ?? failed();
     },
-    address,
+    isUnencrypted,
+    get address() {
+      return failover?.current.url.host ?? address;
+    },
+    get context() {
+      const node = failover ? describeTarget(failover.current) : address;
+      return options.usedContext && { name: options.usedContext.name, node };
+    },
   };
   return api;
 }
 
 /** The transports for connecting to an agent, directly or through ssh. */
-interface Route extends Pick<Api, "address"> {
+interface Route extends Pick<Api, "address" | "isUnencrypted"> {
   /** Returns the HTTP/2 connection to the agent, which supports every kind of API call. */
   http2(): Promise<Http2Api>;
   /** A transport whose code loads faster. Set only if the agent is on this machine and uses no TLS. */
   local?: Transport;
   /** Returns the headers with the API token; absent if the connection adds them. */
   authorization?(): Record<string, string>;
+  failover?: Failover;
 }
 
 function directRoute(options: ClientOptions, io: Io): Route {
@@ -105,7 +118,8 @@ function directRoute(options: ClientOptions, io: Io): Route {
   const checkServer = options.token === undefined ? undefined : endpoint.checkServer;
   const onWarning = warningPrinter(io);
   const interceptors = [passWarnings(onWarning), addHeaders(authorization)];
-  const http2Options = { ...trust, interceptors, checkServer, onConnect: io.onConnect };
+  const failover = isLocal ? undefined : failoverOf(url, { options, io });
+  const http2Options = { ...trust, interceptors, checkServer, failover, onConnect: io.onConnect };
   let opened: Promise<Http2Api> | undefined;
   const http2 = () =>
     opened ??= import("./http2_api.ts").then(({ openHttp2Api }) =>
@@ -120,7 +134,23 @@ function directRoute(options: ClientOptions, io: Io): Route {
       startTimer: io.startTimer,
     })
     : undefined;
-  return { http2, local, authorization, address: url.host };
+  const isUnencrypted = !isLocal && url.protocol === "http:";
+  return { http2, local, authorization, address: url.host, failover, isUnencrypted };
+}
+
+/**
+ * Returns the failover of a context that uses TLS and a token from `token create`. The token in a node's data
+ * directory is valid only on that node.
+ */
+function failoverOf(url: URL, { options, io }: { options: ClientOptions; io: Io }): Failover | undefined {
+  const { usedContext, api, apiPin, token = "" } = options;
+  const tokenPin = parseToken(token)?.pin;
+  if (usedContext === undefined || url.protocol !== "https:" || tokenPin === undefined) return undefined;
+  // Commands that call this machine's agent also use this machine's files and its Docker.
+  const needsOwnNode = usedContext.needsOwnNode ||
+    Deno.networkInterfaces().some(({ address }) => address === bareHost(url));
+  const context = { name: usedContext.name, api, token };
+  return new Failover(url, { context, pin: apiPin ?? tokenPin, needsOwnNode, io });
 }
 
 function sshRoute(destination: SshDestination, { token, io }: { token?: string; io: Io }): Route {
@@ -226,37 +256,59 @@ function callReason(error: ConnectError, api: Api): string {
   // The agent has ended a running call, because the token is no longer valid. Its message already explains
   // that.
   if (text.startsWith("Cannot go on")) return text;
+  const { address, context } = api;
+  const place = context === undefined ? address : `${context.node} of context "${context.name}"`;
+  /** Returns how to give other flags. A context has to be saved again. */
+  const pass = (flags: string): string =>
+    context === undefined ? flags : `"${commandLine`hypercore context add ${context.name}`}" with ${flags}`;
+  if (error.cause instanceof NoNodeError) {
+    return `no node of context "${context?.name}" can be reached:${error.cause.message}`;
+  }
   if (/ECONNREFUSED|connection refused/i.test(text)) {
-    return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
+    return context === undefined
+      ? `no agent answers at ${place}; start one with "hypercore agent" or name another with --api`
+      : `no agent answers at ${place}; start the agent, or name another address by ${pass("--api")}`;
   }
   if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) {
-    return `the host name of ${api.address} cannot be resolved`;
+    return `the host name of ${place} cannot be resolved`;
   }
   if (
     /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY|missing trailer/i.test(text) &&
     error.code !== Code.InvalidArgument
   ) {
-    return `the connection to ${api.address} broke: ${text}`;
+    const check =
+      `; check the port and the scheme, which is https:// for an API that other machines can reach`;
+    return `the connection to ${place} broke: ${text}${api.isUnencrypted ? check : ""}`;
   }
   if (error.cause instanceof TlsRequiredError) {
-    return `${api.address} accepts only TLS: use sudo, or ${commandLine`--api https://${api.address}`} and --token`;
+    const flags = `${commandLine`--api https://${address}`} and --token`;
+    return `${place} accepts only TLS: use ${context === undefined ? "sudo, or " : ""}${pass(flags)}`;
   }
   if (/wrong version number/i.test(text)) {
-    return `${api.address} does not use TLS; ${commandLine`--api http://${api.address}`} sends the token unencrypted`;
+    return `${place} does not use TLS; ${
+      pass(commandLine`--api http://${address}`)
+    } sends the token unencrypted`;
+  }
+  if (/NoApplicationProtocol|no application protocol/i.test(text)) {
+    return `${place} is not the gRPC port of an agent (8000 by default); correct it by ${pass("--api")}`;
   }
   if (/self-signed certificate|unable to verify/i.test(text)) {
-    return `the certificate of ${api.address} is not trusted; give --api-pin, which "hypercore node info" prints there, ` +
+    return `the certificate of ${place} is not trusted; give --api-pin, which "hypercore node info" prints there, ` +
       "or --api-ca";
   }
   switch (error.code) {
     case Code.Unauthenticated:
-      return `${api.address} requires a valid token; pass --token, set HYPERCORE_TOKEN, or use sudo on that machine`;
+      return context === undefined
+        ? `${place} requires a valid token; pass --token, set HYPERCORE_TOKEN, or use sudo on that machine`
+        : `${place} requires a valid token; save one by ${pass("--token")}`;
     case Code.Unimplemented:
-      return `the agent at ${api.address} does not offer this call (another version?)`;
+      return `the agent at ${place} does not offer this call (another version?)`;
     case Code.DeadlineExceeded:
-      return `${api.address} did not answer in time`;
+      return `${place} did not answer in time`;
     default:
-      return text === "" ? `${api.address} answered "${Code[error.code]}"` : text;
+      if (text === "") return `${place} answered "${Code[error.code]}"`;
+      // Only an error that arose on this side of the connection has a cause.
+      return context !== undefined && error.cause !== undefined ? `${place}: ${text}` : text;
   }
 }
 

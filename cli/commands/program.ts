@@ -1,6 +1,7 @@
 import { Command } from "@commander-js/extra-typings";
 import { ansiOption, progressOption } from "../options/display.ts";
-import { addProjectOptions } from "../options/mod.ts";
+import { addProjectOptions, contextOption } from "../options/mod.ts";
+import { onlyFlag } from "../options/settings.ts";
 import { HELP } from "./help.ts";
 import { addSpellings } from "./spellings.ts";
 
@@ -18,6 +19,7 @@ export function programWith(add: (program: Command) => void): Command {
 /** Creates the root of the command tree, without commands. */
 export function emptyProgram(): Command {
   return addProjectOptions(new Command("hypercore"))
+    .addOption(onlyFlag(contextOption()))
     .addOption(ansiOption())
     .addOption(progressOption())
     .configureHelp(HELP)

@@ -5,11 +5,8 @@
  */
 
 import { resolve } from "node:path";
-import { Code, ConnectError } from "@connectrpc/connect";
-import { type NameUses, usesOfName } from "../../agent/scheduling/forwarding/name_uses.ts";
-import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import { type Api, connectApi } from "../client/mod.ts";
+import { connectApi } from "../client/mod.ts";
 import { defaultFiles } from "../compose/model/default_files.ts";
 import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
 import { UsageError } from "../exit.ts";
@@ -109,7 +106,7 @@ async function deployedOutline(name: string, { options, io }: Lookup): Promise<P
 
 /**
  * Expands the project's service names to `APP/SERVICE`, and shortens `APP/` to `APP`. Without names, returns
- * the project's application if there is a project. Throws {@linkcode UsageError} for an ambiguous name.
+ * the project's application if there is a project.
  */
 export async function resolveNames(given: readonly string[], lookup: Lookup): Promise<string[]> {
   const plain = given.map((text) => text.replace(/(?<=.)\/$/, ""));
@@ -119,7 +116,7 @@ export async function resolveNames(given: readonly string[], lookup: Lookup): Pr
     await lookup.io.err(`warning: the project in this directory is ignored: ${error.message}\n`);
   });
   if (project === undefined) return plain;
-  const services = await Promise.all(given.map((text) => resolveService(text, { ...lookup, project })));
+  const services = given.map((text) => resolveService(text, project));
   if (given.length === 0 || services.some(Boolean)) await requireOwn(project, lookup);
   return given.length === 0 ? [project.name] : services.map((service, i) => service ?? plain[i]);
 }
@@ -150,34 +147,13 @@ function hasDefaultFile(cwd: string): boolean {
 
 /**
  * Expands a service name to `APP/SERVICE[.N]`. Returns undefined if `text` is not a service of the project.
+ * As in Compose, the project's service hides anything else with its name. A workload can then be selected by
+ * its id, and an application as `APP/`.
  */
-async function resolveService(
-  text: string,
-  { project: { name, services }, options, io }: Lookup & { project: ProjectOutline },
-): Promise<string | undefined> {
+function resolveService(text: string, { name, services }: ProjectOutline): string | undefined {
   const slot = services.has(text) ? "" : /\.[0-9]+$/.exec(text)?.[0] ?? "";
   const service = services.get(text.slice(0, text.length - slot.length));
-  if (service === undefined) return undefined;
-  const full = `${name}/${service}${slot}`;
-  const api = connectApi(options, io);
-  const { workloadId, isApplication } = await findName(api, text).catch(api.failure(`Cannot find "${text}"`));
-  // If a service has the same name as the project's application, the name means the service. The application
-  // can be selected by giving no name.
-  if (workloadId === "" && (text === name || !isApplication)) return full;
-  const [kind, other] = workloadId === "" ? ["application", `${text}/`] : ["workload", workloadId];
-  throw ambiguity(text, { service: full, [kind]: other });
-}
-
-/** Asks the agent what a name refers to. An agent of 0.4.0 lacks that call, and lists all workloads instead. */
-async function findName(api: Api, name: string): Promise<NameUses> {
-  try {
-    return await api.client(NameService).find({ name });
-  } catch (error) {
-    if (ConnectError.from(error).code !== Code.Unimplemented) throw error;
-    // Imported here, because decoding this file's descriptor would delay every `logs`.
-    const { ClusterService } = await import("../../proto/gen/cluster/services/api/cluster_pb.ts");
-    return usesOfName(name, await api.client(ClusterService).list({}));
-  }
+  return service === undefined ? undefined : `${name}/${service}${slot}`;
 }
 
 /**

@@ -93,6 +93,12 @@ export interface ClientOptions {
   token?: string;
   dataDir: string;
   context?: string;
+  /** The saved context from which the address comes. No flag sets this field; `applySettings` does. */
+  usedContext?: {
+    name: string;
+    /** Whether the command concerns the node that it connects to, so that it must not fail over. */
+    needsOwnNode: boolean;
+  };
   /** The global flags given before the command, as in `hypercore -p shop logs`. */
   project?: ProjectOptions;
 }
@@ -228,7 +234,7 @@ export function dataDirOption() {
  * `--context`: name of a context, which contains the address and credentials of a cluster. Contexts are created by `hypercore
  * context add`.
  */
-function contextOption() {
+export function contextOption() {
   return new Option("--context <context>", "connect to this cluster, saved with `hypercore context add`");
 }
 

@@ -8,6 +8,9 @@ import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
 export const SETTINGS_PATH = "/etc/default/hypercore";
 /** Flags that client commands also read from {@linkcode SETTINGS_PATH}, to find the agent on this machine. */
 const AGENT_FLAGS = ["grpc-bind-addr", "data-dir"];
+/** Matches the commands that concern the node to which they connect, unless `--node` names one. */
+const ABOUT_CALLED_NODE =
+  /^(node )?(info|join|leave|identity .*|image (list|pull|remove)|volume (create|import)|upgrade)$/;
 
 /** Returns the environment variable of a flag: `HYPERCORE_GRPC_BIND_ADDR` for `--grpc-bind-addr`. */
 export function envName(flag: string): string {
@@ -27,6 +30,7 @@ export async function applySettings(
   { io, settingNames }: { io: Io; settingNames: SettingNames },
 ): Promise<void> {
   inheritFlags(command);
+  inheritContext(command);
   command.setOptionValue("project", rootOf(command).opts());
   const { config, stopWorkloads, releaseFolders, guardFolders } = command.opts();
   // For `--stop-workloads` and `--release-folders`, read the installed agent's settings file. An operator
@@ -71,6 +75,17 @@ function inheritFlags(command: CommandUnknownOpts): void {
   }
 }
 
+/** Applies `--context` before the command. Rejects it for a command that would act on this machine instead. */
+function inheritContext(command: CommandUnknownOpts): void {
+  const { context } = rootOf(command).opts();
+  if (context === undefined || command.getOptionValueSource("context") === "cli") return;
+  if (command.options.some(({ long }) => long === "--context")) {
+    command.setOptionValueWithSource("context", context, "cli");
+  } else if (context !== LOCAL_CONTEXT && !/^(context|version|completion)\b/.test(wordsOf(command))) {
+    throw new UsageError(`"${wordsOf(command)}" acts only on this machine, so it takes no --context`);
+  }
+}
+
 /** Returns the environment variables in {@linkcode SETTINGS_PATH}; none if the file does not exist or cannot be read. */
 export function installedSettings(io: Io): Record<string, string | undefined> {
   try {
@@ -105,6 +120,8 @@ function applyContext(command: CommandUnknownOpts, io: Io): void {
     if (key === "token" && keepsToken) continue;
     if (command.getOptionValueSource(key) !== "cli") command.setOptionValueWithSource(key, value, "config");
   }
+  const needsOwnNode = ABOUT_CALLED_NODE.test(wordsOf(command)) && command.opts().node === undefined;
+  command.setOptionValue("usedContext", { name, needsOwnNode });
 }
 
 /** Marks an option as repeatable, so that an environment variable or the configuration file can set several values. */
@@ -197,6 +214,11 @@ function textsOf(value: unknown, where: string): string[] {
     }
     return String(item);
   });
+}
+
+/** Returns the words that select a command, such as `node leave`. */
+function wordsOf(command: CommandUnknownOpts): string {
+  return command.parent?.parent ? `${wordsOf(command.parent)} ${command.name()}` : command.name();
 }
 
 function rootOf(command: CommandUnknownOpts): CommandUnknownOpts {

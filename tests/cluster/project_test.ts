@@ -97,12 +97,10 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
       ),
     );
   });
-  await t.step("a name of two kinds is refused with both spellings", async () => {
+  await t.step("a service's name means the service, although a workload has that name", async () => {
     const id = (await ok("spawn other:1 --name db -m 64m")).trim();
-    assert.match(
-      (await cli("stop db")).err,
-      new RegExp(`shop/db for the service, or ${id} for the workload`),
-    );
+    const listed = await ok("ps -q db");
+    assert.deepEqual([listed, listed.includes(id)], [await ok("ps -q shop/db"), false]);
     assert.deepEqual([(await ok("ps")).includes(id), (await ok("ps -A")).includes(id)], [false, true]);
     await ok(`rm -f ${id}`);
     assert.match((await cli("run wbe")).err, /no service "wbe"; write wbe:latest for the image/);

@@ -1,6 +1,8 @@
 import { resolve } from "node:path";
+import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { knownNodesPath, readKnownNodes } from "../../client/known_nodes.ts";
 import { apiUrl, sshDestination } from "../../client/mod.ts";
 import {
   type Context,
@@ -51,6 +53,7 @@ export async function contextRemove(name: string, io: Io): Promise<number> {
   findContext(stored, name);
   const { [name]: _removed, ...contexts } = stored.contexts;
   await write({ current: stored.current === name ? undefined : stored.current, contexts }, io);
+  await Deno.remove(knownNodesPath(name, io)).catch(ignoreMissing);
   await io.out(`${name}\n`);
   await printDone(`Removed the context "${name}".`, io);
   return exitCode.ok;
@@ -59,17 +62,20 @@ export async function contextRemove(name: string, io: Io): Promise<number> {
 /** Runs `hypercore context list`. Marks the current context, and prints no tokens. */
 export async function contextList(options: { json?: true }, io: Io): Promise<number> {
   const { current = LOCAL_CONTEXT, contexts } = readContexts(io);
-  const all = Object.entries({ [LOCAL_CONTEXT]: { api: DEFAULT_API }, ...contexts }).map((
-    [name, { api }],
+  const all = Object.entries<Context>({ [LOCAL_CONTEXT]: { api: DEFAULT_API }, ...contexts }).map((
+    [name, { api, token }],
   ) => ({
     name,
     api,
     isCurrent: name === current,
+    nodes: readKnownNodes({ name, api, token }, io).nodes.map(({ name, address }) => ({ name, address })),
   }));
   await io.out(
     options.json ? `${JSON.stringify(all, null, 2)}\n` : formatTable(
-      ["NAME", "API"],
-      all.map(({ name, api, isCurrent }) => [isCurrent ? `${name}*` : name, api]),
+      ["NAME", "API", "NODES"],
+      all.map((
+        { name, api, isCurrent, nodes },
+      ) => [isCurrent ? `${name}*` : name, api, nodes.map(({ name }) => name).join(", ") || "-"]),
     ),
   );
   return exitCode.ok;

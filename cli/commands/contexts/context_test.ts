@@ -8,7 +8,7 @@ Deno.test("a context selects address and credentials, and its flags take precede
     assert.equal((await runCli(["context", "add", name, ...args], world)).out, `${name}\n`);
   const asked = async (args: string[], env = {}) => {
     const { err } = await runCli(["list", ...args], { ...world, env: { ...world.env, ...env } });
-    return /answers at ([^;]*);/.exec(err)?.[1] ?? err;
+    return /answers at ([^ ;]*)/.exec(err)?.[1] ?? err;
   };
   await add("home", "--api", "127.0.0.1:1", "--token", "s3cret");
   await add("work", "--api", "127.0.0.1:2");
@@ -21,11 +21,25 @@ Deno.test("a context selects address and credentials, and its flags take precede
   assert.equal(await asked(["--api", "127.0.0.1:4"]), "127.0.0.1:4");
   assert.equal(await asked(["--context", "local"]), "127.0.0.1:8000");
   const list = (await runCli(["context", "list"], world)).out;
-  assert.match(list, /^home\* +127\.0\.0\.1:1$/m);
+  assert.match(list, /^home\* +127\.0\.0\.1:1 +-$/m);
   assert.ok(!list.includes("s3cret"));
   assert.equal((await runCli(["context", "rm", "home"], world)).code, 0);
   assert.equal(await asked([]), "127.0.0.1:8000");
   assert.match(await asked(["--context", "home"]), /Cannot find context "home": there are work/);
+});
+
+Deno.test("--context works before the command, and a change names its cluster first", async () => {
+  const world: CliWorld = { env: { HOME: "/home/ann" } };
+  await runCli(["context", "add", "home", "--api", "127.0.0.1:1"], world);
+  const err = async (line: string) => (await runCli(line.split(" "), world)).err;
+  assert.match(await err("--context home ps"), /^hypercore: .* answers at 127\.0\.0\.1:1 of context "home";/);
+  assert.match(await err("--context home secret rm key"), /^Cluster: context "home" \(127\.0\.0\.1:1\)\n/);
+  assert.match(await err("secret rm key --api http://0.0.0.0:1"), /^Cluster: http:\/\/0\.0\.0\.0:1\n/);
+  assert.match(await err("secret rm key --api 127.0.0.1:1"), /^hypercore: /);
+  assert.match(await err("--context other ps --context home"), /of context "home"/);
+  assert.match(await err("--context home ps --api 127.0.0.1:2"), /cannot be used together/);
+  assert.match(await err("--context home node allow"), /"node allow" acts only on this machine/);
+  assert.equal(await err("--context home context list"), "");
 });
 
 Deno.test("HYPERCORE_TOKEN wins over the default context, but not over flags", async () => {
