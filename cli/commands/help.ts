@@ -39,7 +39,7 @@ More commands:
   this program          uninstall, completion, version, help
 
 As in Docker Compose, these options go before the command: -f, -p, --profile,
---env-file, --project-directory, --ansi, --progress.
+--env-file, --project-directory, --ansi, --progress, and also --context.
 Run "hypercore COMMAND --help" for a command's options and examples.
 `;
 
