@@ -21,7 +21,6 @@ Deno.test("the built ps, logs and exec load none of Node's modules", {
     cluster: {
       list: () => ({ states: [{ workloads: [{ id: "w1", sourceRequest: { replica, publish } }] }] }),
     },
-    names: { find: () => ({}) },
     logs: { async *read() {} },
     workloads: {
       async *exec() {

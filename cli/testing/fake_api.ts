@@ -16,7 +16,6 @@ import { HistoryService } from "../../proto/gen/hypercore/v1/history_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { ProofService } from "../../proto/gen/hypercore/v1/proof_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
@@ -35,7 +34,6 @@ export interface FakeApi {
   cluster?: Partial<ServiceImpl<typeof ClusterService>>;
   workloads?: Partial<ServiceImpl<typeof WorkloadService>>;
   logs?: Partial<ServiceImpl<typeof LogService>>;
-  names?: Partial<ServiceImpl<typeof NameService>>;
   images?: Partial<ServiceImpl<typeof ImageService>>;
   admin?: Partial<ServiceImpl<typeof ClusterAdminService>>;
   node?: Partial<ServiceImpl<typeof NodeService>>;
@@ -71,7 +69,6 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(ClusterService, fake.cluster ?? {});
       router.service(WorkloadService, fake.workloads ?? {});
       router.service(LogService, fake.logs ?? {});
-      router.service(NameService, fake.names ?? {});
       router.service(ImageService, fake.images ?? {});
       router.service(ClusterAdminService, fake.admin ?? {});
       router.service(NodeService, fake.node ?? {});
