@@ -22,7 +22,7 @@ import { hasHostUsers } from "./host/host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";
-import { requestedMemoryMib } from "./resources.ts";
+import { requestedMemoryMib, usesIdleCpus } from "./resources.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
 // Limits and validation of the container options in a spawn request. A request with a field beyond one of
@@ -117,7 +117,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     logLimits: parseLogLimits(request),
     ...request.discardsOutput && { discardsOutput: true },
 
-    usesIdleCpus: request.exceedsDefaults && request.cores === 0 && request.milliCpus === 0,
+    usesIdleCpus: usesIdleCpus(request),
     memoryReservationBytes: ifSet(request.memoryReservationBytes, {
       field: "memory_reservation_bytes",
       min: 1,

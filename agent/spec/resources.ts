@@ -36,6 +36,13 @@ export function usesFreeMemory(request: MemoryRequest): boolean {
   return request.exceedsDefaults && request.memory === 0 && !isVm(request);
 }
 
+/** Whether a workload has no CPU limit. */
+export function usesIdleCpus(
+  request: Pick<VmSpawnRequest, "exceedsDefaults" | "cores" | "milliCpus">,
+): boolean {
+  return request.exceedsDefaults && request.cores === 0 && request.milliCpus === 0;
+}
+
 /**
  * Whether a node reserves a workload's full CPU and memory limits. For a Compose service the limits are only
  * ceilings, unless it runs in a microVM.

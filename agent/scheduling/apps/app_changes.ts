@@ -239,7 +239,11 @@ export class AppChanges {
       return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
     });
     if (isNoChange(plan.changes)) {
-      throw refusal(action, "precondition", "its nodes have changed back meanwhile");
+      throw refusal(
+        action,
+        "precondition",
+        "its nodes have changed back meanwhile, or its scope is at its limits",
+      );
     }
   }
 

@@ -181,6 +181,11 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     dataHistory: { check: () => [], note: () => Promise.resolve() },
     dataImages: { noteRemoval: () => Promise.resolve(), requireNamed: () => {}, leftStopped: () => [] },
     appVolumes: { of: () => () => [], used: () => [] },
+    limits: {
+      refusal: () => undefined,
+      check() {},
+      reserve: () => Promise.resolve(new AsyncDisposableStack()),
+    },
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },

@@ -170,7 +170,7 @@ export function openApps(options: AppsOptions): Apps {
   } = options;
   const { volumes, registers, records, moves, calls, log } = options;
   const { core, view, driver, states, events, recordSync, signal } = cluster;
-  const { local, placer, locks, uniqueness, folders, requests } = options.placement;
+  const { local, placer, locks, uniqueness, limits, folders, requests } = options.placement;
   const { backups, inPlace, repositories, backupRecords } = options.backups;
   const { nodeId } = identity;
   const { nodeName } = config;
@@ -275,6 +275,7 @@ export function openApps(options: AppsOptions): Apps {
     defaultCopies: () => volumes.copies.mirrors?.byDefault() ?? 1,
     defaultMinCopies: () => volumes.copies.mirrors?.minByDefault() ?? 0,
     uniqueness,
+    limits,
     leftVolumes,
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
@@ -394,6 +395,7 @@ export function openApps(options: AppsOptions): Apps {
       core,
       states,
       placer,
+      limits,
       imageChoice,
       dataHistory,
       leftVolumes,

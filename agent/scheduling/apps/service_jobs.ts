@@ -49,6 +49,7 @@ import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home_node/staying_services.ts";
 import type { DataHistory } from "./versions/data_history.ts";
+import { type ScopeLimits, workloadDemand } from "../placement/scope_limits.ts";
 import { checkGrants } from "./app_grants.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
@@ -62,6 +63,7 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<External
   calls: Pick<WorkloadCalls, "stopReplica">;
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;
+  limits: Pick<ScopeLimits, "check" | "reserve">;
   imageChoice: Pick<ImageChoice, "choose">;
   dataHistory: Pick<DataHistory, "check">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring">;
@@ -148,10 +150,13 @@ export class ServiceJobs {
       isDetached,
       replicas: core.replicas(name),
     });
+    const demand = { ...workloadDemand(request, action), started: [given] };
+    this.#options.limits.check(demand);
     const release = create(ServiceReleaseSchema, { service: mirrored, replicaIds: [id] });
     for (const group of leftVolumes.find(name, [release], action)) {
       await leftVolumes.bring(group, { ...options, action });
     }
+    await using _reserved = await this.#options.limits.reserve(demand, options.signal);
     const { nodeId, response } = await placer.place(request, { ...options, id });
     if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
     return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };

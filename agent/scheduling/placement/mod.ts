@@ -42,6 +42,7 @@ import { preferredHome } from "../../spec/home/home_paths.ts";
 import { peerService, type PeerServiceOptions } from "./peer_service.ts";
 import { Placer, type PlacerOptions } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
+import { ScopeLimits, type ScopeLimitsOptions } from "./scope_limits.ts";
 import { ClusterShareWriters, type ClusterShareWritersOptions } from "./share_writers.ts";
 import { Spreading, type SpreadingOptions } from "./spreading.ts";
 import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
@@ -64,7 +65,7 @@ export interface PlacementOptions {
   imageRecords: ImageRecords;
   volumeRecords: VolumeRecords;
   schedules: ScheduleRecords;
-  apps: ServiceGroups & Adopters & AddressOwners & SpreadingOptions["apps"] & { names: ReadonlySet<string> };
+  apps: ServiceGroups & Adopters & AddressOwners & SpreadingOptions["apps"] & ScopeLimitsOptions["apps"];
   manager: WorkloadManager;
   images: Images;
   workloadSecrets: WorkloadSecrets;
@@ -90,6 +91,7 @@ export interface Placement extends Feature {
   shareWriters: ClusterShareWriters;
   locks: Locks;
   uniqueness: Uniqueness;
+  limits: ScopeLimits;
   policies: ClusterPolicies;
   folders: DirectoryRecords;
   requests: RequestFinder;
@@ -146,6 +148,8 @@ export function openPlacement(options: PlacementOptions): Placement {
   const exists = (owner: string) =>
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
   const folders = new DirectoryRecords({ nodeId, records, recordSync, locks, exists });
+  const { discovery, enrolled, cluster: { signal } } = options;
+  const limits = new ScopeLimits({ records, recordSync, core, states, locks, apps, signal, nowMs: Date.now });
   const placer = new Placer({
     manager,
     nodeId,
@@ -156,6 +160,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     network,
     states,
     uniqueness,
+    limits,
     policies,
     imageRecords,
     images,
@@ -170,7 +175,6 @@ export function openPlacement(options: PlacementOptions): Placement {
     random: systemRandom(),
     newId,
   });
-  const { discovery, enrolled, cluster: { signal } } = options;
   const evictions = new Evictions({ nodeId, core, manager, discovery, states, network, signal, log });
   return {
     local,
@@ -187,6 +191,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     }),
     locks,
     uniqueness,
+    limits,
     policies,
     folders,
     requests,

@@ -48,6 +48,7 @@ import { callWithGrace } from "./node_watch.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
 import { UpstreamNodes } from "./upstream_nodes.ts";
 import { GroupCapacity, NO_IMAGE, plannedGroupMembers, Round, type RoundOptions } from "./round.ts";
+import { type ScopeLimits, workloadDemand } from "./scope_limits.ts";
 import type { Spreading } from "./spreading.ts";
 import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import { type VolumeNodes, withoutVolumes } from "./volume_nodes.ts";
@@ -77,6 +78,7 @@ export interface PlacerOptions {
   states: Pick<StateFetcher, "catchUp">;
   /** Keeps request ids, names, domains, volumes and ports unique in the cluster. */
   uniqueness: Uniqueness;
+  limits: Pick<ScopeLimits, "check" | "reserve">;
   policies: Pick<ClusterPolicies, "judge">;
   imageRecords: ImageNames["imageRecords"];
   images: ImageNames["images"];
@@ -165,7 +167,7 @@ export class Placer {
     given: VmSpawnRequest,
     { isScheduled, ...options }: CreateOptions & OnBehalf & { isScheduled?: boolean } = {},
   ): Promise<VmSpawnResponse> {
-    const { uniqueness, images, imageRecords, newId } = this.#options;
+    const { uniqueness, limits, images, imageRecords, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
     if (given.homeTie !== undefined) throw invalid("home_tie", "", "only applications have a home node");
@@ -181,7 +183,9 @@ export class Placer {
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(requireNoExpiryTime(given)), this.#options.core);
     this.#options.checkMounts(request);
+    const demand = workloadDemand(request, `spawn "${request.name}"`);
     if (dryRun) {
+      limits.check(demand);
       await uniqueness.check(spec);
       return (await this.choose(request, options)).response;
     }
@@ -195,6 +199,7 @@ export class Placer {
       }
       for await (const lock of uniqueness.lockAll(addressesOf(spec), id, options.signal)) locks.push(lock);
       const pinned = await pinIfPrivileged(request, { images, imageRecords, signal: options.signal });
+      await using _reserved = await limits.reserve(demand, options.signal);
       const { nodeId, response } = await this.place(pinned, { ...options, id });
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Release the locks on the workload's name, domains, volumes and ports without waiting. A late release

@@ -184,14 +184,22 @@ export function remoteCandidate(state: NodeStateResponse, options: RemoteCandida
  */
 export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkload {
   const name = sourceRequest?.name ?? "";
-  const milliCpus = sourceRequest?.milliCpus || (sourceRequest?.cores || DEFAULT_CORES) * 1000;
   return {
     id,
     ...(name !== "" && { name }),
     image: sourceRequest?.imageRef ?? "",
     labels: sourceRequest?.labels ?? {},
-    milliCpus,
-    memoryBytes: (sourceRequest ? requestedMemoryMib(sourceRequest) : DEFAULT_MEMORY_MIB) * MEBIBYTE,
+    ...quotaUse(sourceRequest),
+  };
+}
+
+/** Returns the CPU and memory with which a workload counts towards a quota: its limits, or else defaults. */
+export function quotaUse(
+  request: WorkloadState["sourceRequest"],
+): { milliCpus: number; memoryBytes: number } {
+  return {
+    milliCpus: request?.milliCpus || (request?.cores || DEFAULT_CORES) * 1000,
+    memoryBytes: (request ? requestedMemoryMib(request) : DEFAULT_MEMORY_MIB) * MEBIBYTE,
   };
 }
 

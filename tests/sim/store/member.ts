@@ -107,6 +107,11 @@ export class StoreMember {
       portAccess: { deploying: () => Promise.resolve() },
       store,
       garbage: this.garbage,
+      limits: {
+        refusal: () => undefined,
+        check() {},
+        reserve: () => Promise.resolve(new AsyncDisposableStack()),
+      },
       locks,
       core,
       view: { liveNodes: () => [] },

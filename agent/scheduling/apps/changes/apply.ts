@@ -49,7 +49,7 @@ export class ChangeApplier {
     options: ApplyOptions,
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, leftVolumes, nodeId } = this.#options;
+    const { store, leftVolumes, limits, nodeId } = this.#options;
     const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
@@ -61,6 +61,9 @@ export class ChangeApplier {
         if (!options.isDryRun) isChanged = await this.#storeWithoutRevision(draft, options);
         return { plan, revision: key };
       }
+      const started = options.isRepair ? [] : startedServices(draft);
+      const demand = { owner: name, services: revision.services, started, action: options.action };
+      limits.check(demand);
       if (!options.isRepair) await this.#checkVolumes(draft, options);
       const left = options.isRepair ? [] : leftVolumes.find(name, revision.services, options.action);
       this.#checkServiceGroups(draft, { left, action: options.action });
@@ -76,6 +79,7 @@ export class ChangeApplier {
       await this.#recordPorts(draft, options);
       if (options.isDryRun) return { plan, revision: key };
       for (const group of left) await leftVolumes.bring(group, options);
+      await using _reserved = await limits.reserve(demand, options.signal);
       isChanged = true;
       await this.#store(draft, { ...options, addresses });
       return { plan, revision: key };

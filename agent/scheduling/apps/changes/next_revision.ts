@@ -5,6 +5,7 @@ import {
   AppRevisionSchema,
   type Content,
   type Service,
+  type ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
@@ -14,6 +15,7 @@ import { AppCopies } from "../app_copies.ts";
 import { projectContent } from "../app_projects.ts";
 import { refusal } from "../check_application.ts";
 import { isSameCopies } from "../core/copies.ts";
+import type { LiveNode } from "../core/global_services.ts";
 import { type InheritedNames, withHostnames } from "../core/host_names.ts";
 import { withFinalExits } from "./final_exits.ts";
 import { changesBetween, isNoChange } from "../core/plan.ts";
@@ -85,16 +87,18 @@ export function nextRevision(
     const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));
     if (staysFailed && current?.rollout?.servingIds.includes(id)) ended.delete(id);
   }
-  const releases = releasesOf(services, {
-    bases: [...bases, { services: current?.survivors ?? [] }],
-    isRenewed,
-    isRerun,
-    keepsOutdated: (service) => next.sources === undefined || next.isChosen?.(service) === false,
-    isUsable: (id) =>
-      (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
-    liveNodes: context.view.liveNodes(),
-    newId,
-  });
+  const releasesOn = (liveNodes: readonly LiveNode[]) =>
+    releasesOf(services, {
+      bases: [...bases, { services: current?.survivors ?? [] }],
+      isRenewed,
+      isRerun,
+      keepsOutdated: (service) => next.sources === undefined || next.isChosen?.(service) === false,
+      isUsable: (id) =>
+        (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
+      liveNodes,
+      newId,
+    });
+  const releases = withinLimits(releasesOn, { name, earlier, context });
   // Check that a client with an API token mounts nothing beyond what root has deployed. Do this before
   // checking the client's role. If both checks fail, the advice to use another role would not solve the
   // problem.
@@ -171,6 +175,29 @@ export function nextRevision(
     contents: contents.concat(project ?? []),
     isNew: true,
   };
+}
+
+/**
+ * Returns the releases on all live nodes. If they exceed the limits of the application's scope, keeps deployed
+ * global services off further nodes instead, so that a new node blocks no update or repair.
+ */
+function withinLimits(
+  releasesOn: (nodes: readonly LiveNode[]) => ServiceRelease[],
+  { name, earlier, context }: {
+    name: string;
+    earlier: readonly ServiceRelease[];
+    context: AppChangesOptions;
+  },
+): ServiceRelease[] {
+  const live = context.view.liveNodes();
+  const services = releasesOn(live);
+  const nodesBefore = ({ service }: ServiceRelease) =>
+    earlier.filter((each) => each.service!.name === service!.name).flatMap(({ nodes }) => nodes);
+  const before = services.filter(({ nodes }) => nodes.length > 0).map(nodesBefore);
+  if (before.length === 0 || before.some((nodes) => nodes.length === 0)) return services;
+  if (context.limits.refusal({ owner: name, services, action: "" }) === undefined) return services;
+  const kept = live.filter(({ id }) => before.flat().some((node) => node.id === id));
+  return kept.length === 0 ? services : releasesOn(kept);
 }
 
 function changesPrivateLabels({ name, privateLabels }: Service, base: AppRevision | undefined): boolean {

@@ -20,6 +20,7 @@ import type { WorkloadSecrets } from "../../../cluster/secrets/workload_secrets.
 import type { Images } from "../../../storage/images/images.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { DirectoryRecords } from "../../placement/directory_records.ts";
+import type { ScopeLimits } from "../../placement/scope_limits.ts";
 import type { Uniqueness } from "../../placement/uniqueness.ts";
 import type { AppCopiesOptions } from "../app_copies.ts";
 import type { AppGarbage } from "../app_garbage.ts";
@@ -58,6 +59,7 @@ export interface AppChangesOptions
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
   dataGuard: Pick<DataGuard, "check">;
   uniqueness: Pick<Uniqueness, "lockAll">;
+  limits: Pick<ScopeLimits, "refusal" | "check" | "reserve">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
   dataImages: Pick<DataImages, "noteRemoval" | "requireNamed" | "leftStopped">;

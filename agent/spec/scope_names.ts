@@ -1,0 +1,25 @@
+/** The text of a token's scope: patterns of the form `NAME` or `NAME-*`, separated by commas. */
+
+/** Reports whether a scope includes the name of an application or workload. */
+export function scopeCovers(scope: string, name: string): boolean {
+  return scope.split(",").some((each) =>
+    each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : name === each
+  );
+}
+
+/** Reports whether two scopes have a name in common. */
+export function scopesOverlap(a: string, b: string): boolean {
+  return patternsIn(a, b).length > 0 || patternsIn(b, a).length > 0;
+}
+
+/** Returns a text that is the same for all scopes that include the same names. */
+export function scopeKey(scope: string): string {
+  const patterns = [...new Set(scope.split(","))].sort();
+  return patterns.filter((each) => !patterns.some((other) => other !== each && scopeCovers(other, each)))
+    .join(",");
+}
+
+/** Returns the patterns of `inner` whose names are all in `outer`. */
+function patternsIn(inner: string, outer: string): string[] {
+  return inner.split(",").filter((pattern) => scopeCovers(outer, pattern));
+}
