@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import { type FormatRange, formatRefusal, INITIAL_DATA_FORMAT } from "../../runtime/lib/formats.ts";
@@ -6,6 +7,8 @@ import { type FormatRange, formatRefusal, INITIAL_DATA_FORMAT } from "../../runt
  * File in the data directory that holds the format version of the node's stored data, as a decimal number.
  */
 export const FORMAT_FILE = "format";
+/** Keeps a concurrent write of a lower version from replacing a higher one. */
+const marks = new Mutex();
 
 /**
  * Returns the format version of a data directory, or undefined if it has no format file. Throws Deno's file
@@ -30,7 +33,9 @@ export async function checkDataFormat(dataDir: string, readable?: FormatRange): 
  * before storing anything. Throws like {@linkcode checkDataFormat}.
  */
 export async function markDataFormat(dataDir: string, version: number = INITIAL_DATA_FORMAT): Promise<void> {
-  await checkDataFormat(dataDir);
-  if (Number(await readDataFormat(dataDir) ?? 0) >= version) return;
-  await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${version}\n`);
+  await marks.runExclusive(async () => {
+    await checkDataFormat(dataDir);
+    if (Number(await readDataFormat(dataDir) ?? 0) >= version) return;
+    await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${version}\n`);
+  });
 }

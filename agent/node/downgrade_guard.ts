@@ -7,7 +7,7 @@
 import { Mutex } from "async-mutex";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { FORMATS } from "../../runtime/lib/formats.ts";
+import { PROTECTED_DATA_FORMAT } from "../../runtime/lib/formats.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Records } from "../cluster/records/records.ts";
 import { markDataFormat } from "./data_format.ts";
@@ -32,7 +32,7 @@ export function guardAgainstDowngrade(options: DowngradeGuardOptions): AsyncDisp
     const check = async (key: string) => {
       const [, application, revision] = key.split("/");
       if (isMarked || !needsProtection(application, revision)) return;
-      await markDataFormat(dataDir, FORMATS.data);
+      await markDataFormat(dataDir, PROTECTED_DATA_FORMAT);
       isMarked = true;
       log.info("this node cannot go back to release 0.4.0, because of a record", { key });
     };

@@ -11,9 +11,10 @@ import { isMarkedAsRemoved } from "../cluster/members/removal_mark.ts";
 import { CLUSTER_DIR } from "../cluster/mod.ts";
 import type { AgentConfig } from "../config.ts";
 import { lockAgent } from "./agent_lock.ts";
+import { LABEL_KEY_FILE } from "./label_key.ts";
 
 /** What a data directory has of the cluster's secrets: first the keys, and then the records. */
-const ERASED = [SECRETS_FILE, KEYRING_FILE, API_KEY_FILE, SESSIONS_FILE, CLUSTER_DIR];
+const ERASED = [SECRETS_FILE, KEYRING_FILE, API_KEY_FILE, LABEL_KEY_FILE, SESSIONS_FILE, CLUSTER_DIR];
 
 /**
  * Deletes the cluster's keys and records from the data directory of a removed node. Does nothing without the

@@ -9,6 +9,7 @@ import type { Ballast } from "../../runtime/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
@@ -43,6 +44,8 @@ import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
 import { guardAgainstDowngrade } from "./downgrade_guard.ts";
 import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
+import { convertLabels, releasesOf } from "./label_conversion.ts";
+import { LabelKey } from "./label_key.ts";
 import { LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
 import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
@@ -169,7 +172,12 @@ export async function startNode(
   const localTrust = await openLocalTrust(node, { ...machine, later });
   const disk = await openLocalStorage(node, { ...machine, later });
   const ports = openHostPorts(node, { proxy, networks, later });
-  const workloads = await openWorkloads(node, { ...machine, localTrust, disk, ports, later });
+  const labelCipher = await LabelKey.open({
+    dataDir: config.dataDir,
+    releases: (signal) => untilAborted(later.joined.promise, signal).then(() => releasesOf(cluster)),
+    log,
+  });
+  const workloads = await openWorkloads(node, { ...machine, localTrust, disk, ports, labelCipher, later });
   const { manager, workloadSecrets } = workloads;
   const { signatures } = localTrust;
   later.opened.manager = manager;
@@ -264,6 +272,7 @@ export async function startNode(
   later.opened.apiTags = tags;
   later.onChange();
   later.endStart();
+  stack.use(convertLabels({ cluster, manager, labelKey: labelCipher, log }));
   // On disposal, first hand the ingress over to another node, while this node can still serve clients.
   stack.defer(() => network.entry.resign());
 

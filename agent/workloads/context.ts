@@ -20,7 +20,7 @@ import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevice
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { FreeMemory } from "./free_memory.ts";
-import { encodeLabels, encodeState } from "./labels.ts";
+import { encodeLabels, encodeState, type LabelCipher } from "./labels.ts";
 import {
   isForwarded,
   planPublishers,
@@ -70,6 +70,7 @@ export interface WorkloadManagerOptions {
   policies: AdmissionPolicies;
   /** Manages the volumes of this node. */
   volumes: VolumeProvider;
+  labelCipher: LabelCipher;
   /** Decrypts the secrets of workloads. */
   secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */
@@ -267,7 +268,7 @@ export class WorkloadContext {
       this.queue.run(id, async () => {
         if (workload.phase !== "running" || workload.container !== container) return;
         const { engine, log } = this.options;
-        if (isChanged) await engine.setLabels(id, encode(workload.record));
+        if (isChanged) await engine.setLabels(id, encode(workload.record, this.options.labelCipher));
         if (!mustEnd) return;
         log.info("stopping an unhealthy workload", { id });
         using scope = new AbortScope([workload.abort.signal, this.closing.signal]);

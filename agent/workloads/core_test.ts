@@ -4,6 +4,7 @@ import { isNearlyUsedUp, MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
 import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";
+import { NO_CIPHER } from "./testing.ts";
 import { type KnownState, reconcile } from "./reconcile.ts";
 import { planRoutes, publishedUrl, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
@@ -143,8 +144,8 @@ Deno.test("rule 1a: labels restore any workload", () => {
   const values = ["x", "ü€😀", '"\\\n', "y".repeat(90_000), "\u2028\u007f"];
   for (const value of values) {
     const given = { ...record, request: request({ env: [`A=${value}`] }) };
-    const labels = encodeLabels(given);
-    const read = decodeLabels(labels);
+    const labels = encodeLabels(given, NO_CIPHER);
+    const read = decodeLabels(labels, NO_CIPHER);
     assert(read !== undefined && !(read instanceof Error));
     assert.deepEqual({ ...read, request: read.request.env }, { ...given, request: given.request.env });
     assert.equal(JSON.parse(labels[PAYLOAD_LABEL]).image_ref, "web:1");
@@ -152,10 +153,10 @@ Deno.test("rule 1a: labels restore any workload", () => {
 });
 
 Deno.test("foreign labels are ignored, damaged ones are an error", () => {
-  assert.equal(decodeLabels({}), undefined);
-  assert.equal(decodeLabels({ [PAYLOAD_LABEL]: "{}" }), undefined);
-  const labels = encodeLabels(record);
-  assert(decodeLabels({ ...labels, [PAYLOAD_LABEL]: "{" }) instanceof Error);
+  assert.equal(decodeLabels({}, NO_CIPHER), undefined);
+  assert.equal(decodeLabels({ [PAYLOAD_LABEL]: "{}" }, NO_CIPHER), undefined);
+  const labels = encodeLabels(record, NO_CIPHER);
+  assert(decodeLabels({ ...labels, [PAYLOAD_LABEL]: "{" }, NO_CIPHER) instanceof Error);
 });
 
 function container(fields: Partial<ContainerInfo> = {}, labels = {}): ContainerInfo {
@@ -164,7 +165,7 @@ function container(fields: Partial<ContainerInfo> = {}, labels = {}): ContainerI
     image: "web:1",
     imageDigest: "",
     runtime: "runc",
-    labels: encodeLabels({ ...record, ...labels }),
+    labels: encodeLabels({ ...record, ...labels }, NO_CIPHER),
     status: "running",
     pid: 7,
     address: "10.0.0.2",
@@ -178,13 +179,13 @@ const belief: KnownState = { id: "c1", phase: "running", pid: 7, address: "10.0.
 
 Deno.test("an adopted workload is pinned to its running image", () => {
   const imageDigest = `sha256:${"a".repeat(64)}`;
-  const [action] = reconcile([container({ imageDigest })], []);
+  const [action] = reconcile([container({ imageDigest })], [], NO_CIPHER);
   assert(action.kind === "run");
   assert.equal(action.record.request.imageDigest, imageDigest);
 });
 
 const kinds = (containers: ContainerInfo[], beliefs: KnownState[] = []) =>
-  reconcile(containers, beliefs).map((action) => action.kind);
+  reconcile(containers, beliefs, NO_CIPHER).map((action) => action.kind);
 
 Deno.test("the reconciler plans the actions for each difference", () => {
   assert.deepEqual(kinds([container()]), ["run"], "adopts what runs");

@@ -46,6 +46,6 @@ export function makeExitFinal({ queue, options }: WorkloadContext, workload: Wor
     const { isComplete, request } = workload.record;
     if (!isComplete || workload.phase === "stopping" || request.replica?.exitIsFinal !== false) return;
     workload.makeExitFinal();
-    await options.engine.setLabels(workload.id, requestLabels(workload.record.request));
+    await options.engine.setLabels(workload.id, requestLabels(workload.record.request, options.labelCipher));
   });
 }

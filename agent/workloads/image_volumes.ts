@@ -104,13 +104,13 @@ export async function checkImageVolumes(
  * the containers with their new labels.
  */
 export async function listAnonymousVolumes(
-  { options: { engine, volumes, log } }: WorkloadContext,
+  { options: { engine, volumes, labelCipher, log } }: WorkloadContext,
   containers: readonly ContainerInfo[],
 ): Promise<ContainerInfo[]> {
   let stored: ReturnType<typeof volumes.list> | undefined;
   return await Promise.all(containers.map(async (container) => {
     const { id } = container;
-    const record = decodeLabels(container.labels);
+    const record = decodeLabels(container.labels, labelCipher);
     if (record === undefined || record instanceof Error) return container;
     const { request } = record;
     if (request.replica !== undefined || request.job !== undefined) return container;
@@ -119,7 +119,7 @@ export async function listAnonymousVolumes(
         name === anonymousName(id, target) && !request.mounts.some((mount) => mount.target === target)
       );
       if (unlisted.length === 0) return container;
-      const labels = requestLabels(withVolumes(request, unlisted));
+      const labels = requestLabels(withVolumes(request, unlisted), labelCipher);
       await engine.setLabels(id, labels);
       return { ...container, labels: { ...container.labels, ...labels } };
     } catch (error) {

@@ -6,6 +6,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { formatLogOwner, LOG_OWNER_LABEL } from "../../runtime/io/log_owner.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import { listedName, owningApplication } from "../spec/replica_name.ts";
@@ -22,6 +23,25 @@ export const PAYLOAD_LABEL = "hypercore-request-payload";
  * them.
  */
 const LABEL_PREFIX = "hypercore.agent/";
+/** Key of the container label with the workload's own labels, encrypted. The spawn request then lacks them. */
+export const SEALED_LABEL = `${LABEL_PREFIX}labels`;
+
+/** The labels that a user has given to a workload, as opposed to those of its container. */
+export type WorkloadLabels = Record<string, string>;
+
+/** Encrypts the labels of workloads for containerd's database. */
+export interface LabelCipher {
+  /** Does what must precede the encryption of `labels`. Call it before a container first stores them. */
+  prepare(labels: WorkloadLabels, signal: AbortSignal): Promise<void>;
+  /** Returns undefined if there are no labels, or if they must stay readable for an earlier release. */
+  seal(labels: WorkloadLabels): string | undefined;
+  /** Reverses {@linkcode seal}. Throws `failed` without the right key. */
+  unseal(text: string): WorkloadLabels;
+}
+
+/** For readers of a container that need none of the workload's labels. */
+export const WITHOUT_LABELS: Pick<LabelCipher, "unseal"> = { unseal: () => ({}) };
+
 /** Persistent state of a workload, stored in its container's labels: everything that an agent needs after a restart. */
 export interface WorkloadRecord {
   request: VmSpawnRequest;
@@ -93,19 +113,30 @@ export function pinImage(
 }
 
 /** Returns the labels of a new container: its spawn request, its state, its application and the owner of its log. */
-export function encodeLabels(record: WorkloadRecord): Record<string, string> {
+export function encodeLabels(
+  record: WorkloadRecord,
+  cipher: Pick<LabelCipher, "seal">,
+): Record<string, string> {
   const application = owningApplication(record.request);
   return {
     ...encodeState(record),
     ...logOwnerLabels(record.request),
     ...application && { [APPLICATION_LABEL]: application },
-    ...requestLabels(record.request),
+    ...requestLabels(record.request, cipher),
   };
 }
 
-/** Returns the label with a workload's spawn request. */
-export function requestLabels(request: VmSpawnRequest): Record<string, string> {
-  return { [PAYLOAD_LABEL]: toJsonString(VmSpawnRequestSchema, request, { useProtoFieldName: true }) };
+/** Returns the container labels that store a workload's spawn request. */
+export function requestLabels(
+  request: VmSpawnRequest,
+  cipher: Pick<LabelCipher, "seal">,
+): Record<string, string> {
+  const sealed = cipher.seal(request.labels);
+  const readable = sealed === undefined ? request : { ...request, labels: {} };
+  return {
+    [PAYLOAD_LABEL]: toJsonString(VmSpawnRequestSchema, readable, { useProtoFieldName: true }),
+    ...(sealed !== undefined && { [SEALED_LABEL]: sealed }),
+  };
 }
 
 /**
@@ -212,7 +243,10 @@ export function expiryLabels(expiresAtMs: bigint): Record<string, string> {
  * Parses the labels of a container. Returns undefined for containers of other programs, and an Error for
  * malformed labels.
  */
-export function decodeLabels(labels: Readonly<Record<string, string>>): WorkloadRecord | Error | undefined {
+export function decodeLabels(
+  labels: Readonly<Record<string, string>>,
+  cipher: Pick<LabelCipher, "unseal">,
+): WorkloadRecord | Error | undefined {
   if (labels[PAYLOAD_LABEL] === undefined || labels[`${LABEL_PREFIX}generation`] === undefined) {
     return undefined;
   }
@@ -220,6 +254,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
     const request = fromJsonString(VmSpawnRequestSchema, labels[PAYLOAD_LABEL], {
       ignoreUnknownFields: true,
     });
+    if (labels[SEALED_LABEL]) request.labels = cipher.unseal(labels[SEALED_LABEL]);
     if (labels[`${LABEL_PREFIX}unnamed`] === "1") request.name = "";
     const backup = labels[`${LABEL_PREFIX}backup`];
     if (backup) request.backup = backup === "none" ? undefined : fromJsonString(BackupPolicySchema, backup);
@@ -262,6 +297,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),
     };
   } catch (error) {
+    if (error instanceof RuntimeError) return error;
     return new Error("Cannot read the labels of a workload: the spawn request in them is damaged", {
       cause: error,
     });

@@ -22,7 +22,7 @@ import {
   stopVolumeUsers,
 } from "./interruptions.ts";
 import { makeExitFinal } from "./final_exit.ts";
-import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
+import { backupLabels, requestLabels, SEALED_LABEL, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
@@ -213,6 +213,25 @@ export class WorkloadManager implements AsyncDisposable {
       await engine.setLabels(workload.id, backupLabels(policy));
       workload.changeBackups(policy, plan);
     });
+  }
+
+  /** Encrypts, in the background, the labels of the workloads whose containers store them unencrypted. */
+  sealLabels(): void {
+    const { workloads, queue, closing, options: { engine, labelCipher } } = this.#context;
+    for (const workload of workloads.values()) {
+      const { id, record: { request: { labels } } } = workload;
+      if (Object.keys(labels).length === 0 || workload.container?.labels[SEALED_LABEL]) continue;
+      this.#context.background(
+        "cannot encrypt the labels of a workload",
+        id,
+        () =>
+          queue.run(id, async () => {
+            if (workloads.get(id) !== workload || workload.phase === "stopping") return;
+            await labelCipher.prepare(labels, closing.signal);
+            await engine.setLabels(id, requestLabels(workload.record.request, labelCipher));
+          }),
+      );
+    }
   }
 
   /** Makes the next exit of a replica's program final; see {@linkcode makeExitFinal}. */

@@ -44,7 +44,10 @@ const PHASES = [
 
 export interface WorkloadsOptions extends
   Required<
-    Pick<WorkloadManagerOptions, "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast">
+    Pick<
+      WorkloadManagerOptions,
+      "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast" | "labelCipher"
+    >
   > {
   localTrust: { policies: { gate: AdmissionPolicies } };
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
@@ -97,6 +100,7 @@ export async function openWorkloads(
     policies,
     volumes,
     secrets,
+    labelCipher: options.labelCipher,
     backupProgram,
     runtimeCheck,
     conditions: options.later.conditions,

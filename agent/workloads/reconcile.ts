@@ -1,5 +1,5 @@
 import type { ContainerInfo } from "../../runtime/engine.ts";
-import { decodeLabels, pinImage, type WorkloadRecord } from "./labels.ts";
+import { decodeLabels, type LabelCipher, pinImage, type WorkloadRecord } from "./labels.ts";
 import type { Outcome } from "../spec/restart_policy.ts";
 
 /** The agent's view of a workload. */
@@ -37,20 +37,28 @@ export type Action =
  * Compares containerd's containers with the agent's view. Returns the actions that correct the differences. Ignores containers of
  * other programs.
  */
-export function reconcile(containers: readonly ContainerInfo[], beliefs: readonly KnownState[]): Action[] {
+export function reconcile(
+  containers: readonly ContainerInfo[],
+  beliefs: readonly KnownState[],
+  cipher: Pick<LabelCipher, "unseal">,
+): Action[] {
   const known = new Map(beliefs.map((belief) => [belief.id, belief]));
   const seen = new Set(containers.map((container) => container.id));
-  const actions = containers.flatMap((container) => decide(container, known.get(container.id)) ?? []);
+  const actions = containers.flatMap((container) => decide(container, known.get(container.id), cipher) ?? []);
   for (const { id, isBusy } of beliefs) {
     if (!seen.has(id) && !isBusy) actions.push({ kind: "forget", id });
   }
   return actions;
 }
 
-function decide(container: ContainerInfo, belief: KnownState | undefined): Action | undefined {
+function decide(
+  container: ContainerInfo,
+  belief: KnownState | undefined,
+  cipher: Pick<LabelCipher, "unseal">,
+): Action | undefined {
   if (belief?.isBusy) return undefined;
   const { id } = container;
-  const decoded = decodeLabels(container.labels);
+  const decoded = decodeLabels(container.labels, cipher);
   if (decoded === undefined) return undefined;
   if (decoded instanceof Error) return { kind: "report", id, reason: decoded.message };
   const record = { ...decoded, request: pinImage(decoded.request, container) };

@@ -4,7 +4,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { stopInOrder } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
-import { decodeLabels } from "./labels.ts";
+import { decodeLabels, WITHOUT_LABELS } from "./labels.ts";
 import { parseStored } from "../spec/mod.ts";
 import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
@@ -53,7 +53,7 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
  */
 export async function shutDownUnattended(engine: ContainerEngine, log: Log): Promise<void> {
   await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {
-    const record = decodeLabels(labels);
+    const record = decodeLabels(labels, WITHOUT_LABELS);
     if (record === undefined || record instanceof Error || status === "no-task") return;
     await logged(id, log, () => engine.end(id, { graceMs: parseStored(record.request).stopGraceMs }));
   }));

@@ -19,7 +19,7 @@ export function changeSources(
   workload: Workload,
   { changes, isDryRun }: { changes: readonly SourceEdit[]; isDryRun?: boolean },
 ): Promise<void> {
-  const { queue, ledger, options: { engine, node } } = context;
+  const { queue, ledger, options: { engine, node, labelCipher } } = context;
   const { id } = workload;
   return queue.run(id, async () => {
     const { record, hold } = workload;
@@ -39,7 +39,7 @@ export function changeSources(
     const moved = changed.filter((mount) =>
       !workload.spec.mounts.some((old) => isDeepStrictEqual(old, mount))
     );
-    await engine.changeSources(id, { mounts: moved, labels: requestLabels(request) });
+    await engine.changeSources(id, { mounts: moved, labels: requestLabels(request, labelCipher) });
     workload.changeSources(withSources(workload.record.request, changes), mounts);
     if (record.outcome === undefined) ledger.adopt(id, allocationOf(workload));
   });

@@ -273,8 +273,9 @@ async function createContainer(
   workload: Workload,
   { secrets, admission, permit, ...options }: AdmittedStart & { secrets: OpenedSecrets; permit: Disposable },
 ): Promise<ContainerInfo> {
-  const { ledger, options: { engine, volumes } } = context;
+  const { ledger, options: { engine, volumes, labelCipher } } = context;
   const { id, spec, record } = workload;
+  await labelCipher.prepare(record.request.labels, workload.abort.signal);
   await volumes.readDirectories?.note(record.request);
   const acquired = await volumes.acquire(spec.mounts, {
     application: owningApplication(spec),
@@ -294,7 +295,7 @@ async function createContainer(
     capacity: ledger.capacity,
     memory: context.memory,
   });
-  const labels = { ...given.labels, ...filterLabels(context, workload) };
+  const labels = { ...encodeLabels(record, labelCipher), ...filterLabels(context, workload) };
   const start = async () =>
     await engine.create({ ...given, labels }, {
       ...options,
@@ -331,7 +332,7 @@ async function complete(
     // it. Mounts may have been added for the volumes that the image declares, and the port may have been
     // taken from the image.
     engine.setLabels(workload.id, {
-      ...encodeLabels(record),
+      ...encodeLabels(record, context.options.labelCipher),
       ...expiryLabels(workload.record.request.expiresAtMs),
     }),
   ]);
@@ -390,7 +391,7 @@ function containerSpec(
     secrets: OpenedSecrets;
     mounts: ContainerSpec["mounts"];
   },
-): ContainerSpec {
+): Omit<ContainerSpec, "labels"> {
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
     // Take only the container options from the request. The parsed `spec` has them too, but copying it would
@@ -416,7 +417,6 @@ function containerSpec(
     // A workload in a private network must use only the node's DNS server. That server resolves the network's
     // names, and forwards other queries to the DNS servers that the workload has configured.
     dns: spec.networks.length > 0 ? [HOST_GATEWAY] : spec.dns,
-    labels: encodeLabels(record),
   };
 }
 

@@ -444,14 +444,15 @@ export class Supervisor {
   // ---- Reconciliation with containerd.
 
   async #reconcile(): Promise<void> {
-    const { workloads, queue, options: { engine } } = this.#context;
+    const { workloads, queue, options: { engine, labelCipher } } = this.#context;
     const before = new Map([...workloads.values()].map((workload) => [workload.id, workload.version]));
     const beliefs = [...workloads.values()].map((workload) => {
       return workload.belief(workload.phase === "starting" || queue.isBusy(workload.id));
     });
     const listed = await engine.list();
     const isFirst = this.#isFirstPass;
-    const actions = reconcile(isFirst ? await listAnonymousVolumes(this.#context, listed) : listed, beliefs);
+    const containers = isFirst ? await listAnonymousVolumes(this.#context, listed) : listed;
+    const actions = reconcile(containers, beliefs, labelCipher);
     this.#isFirstPass = false;
     await Promise.all(actions.map(async (action) => {
       const id = "id" in action ? action.id : action.container.id;

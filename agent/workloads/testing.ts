@@ -309,6 +309,7 @@ export async function startManager(
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
+    labelCipher: NO_CIPHER,
     transfers: () => undefined,
     shareWriters: () => undefined,
     backupProgram: { require: done },
@@ -328,6 +329,13 @@ export async function startManager(
   await manager.start(new AbortController().signal);
   return { manager, engine, proxy, sleepGates, clock };
 }
+
+/** Leaves the labels of workloads unencrypted, as in a cluster with an earlier release. */
+export const NO_CIPHER: WorkloadManagerOptions["labelCipher"] = {
+  prepare: () => Promise.resolve(),
+  seal: () => undefined,
+  unseal: () => ({}),
+};
 
 /** Waits until all operations that depend neither on the clock nor on I/O have completed. */
 export async function settle(): Promise<void> {

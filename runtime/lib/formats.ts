@@ -4,7 +4,7 @@ export const FORMATS = {
    * Format version of everything that a node stores: its data and state directories, and the labels of its
    * containers. A node stays at {@linkcode INITIAL_DATA_FORMAT} until its cluster needs this version.
    */
-  data: 4,
+  data: 5,
   /** Format of the snapshots in an offsite backup repository. */
   offsite: 2,
   /** Format of the file in which the CLI stores a user's contexts. */
@@ -15,9 +15,13 @@ export const FORMATS = {
 
 /**
  * The data format that an agent writes at its start. Release 0.4.0 reads it, so a node can go back to that release until
- * agent/node/downgrade_guard.ts raises the version.
+ * agent/node/downgrade_guard.ts or agent/node/label_key.ts raises the version.
  */
 export const INITIAL_DATA_FORMAT = 3;
+/** The data format of a node whose applications depend on protections that release 0.4.0 lacks. */
+export const PROTECTED_DATA_FORMAT = 4;
+/** The data format of a node that encrypts the labels of its containers. Release 0.5.0 does not read it. */
+export const SEALED_LABELS_DATA_FORMAT = 5;
 
 /** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;

@@ -7,7 +7,7 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { RepositoryService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
-import { decodeLabels, type WorkloadRecord } from "../../agent/workloads/labels.ts";
+import { decodeLabels, WITHOUT_LABELS, type WorkloadRecord } from "../../agent/workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 
@@ -42,7 +42,7 @@ function shop({ worker = {}, image = "web:1" } = {}) {
 async function containersOn(nodes: readonly TestNode[]) {
   const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
   return Object.fromEntries(all.map(({ id, pid, labels }) => {
-    const { replica, backup } = (decodeLabels(labels) as WorkloadRecord).request;
+    const { replica, backup } = (decodeLabels(labels, WITHOUT_LABELS) as WorkloadRecord).request;
     return [replica!.service, { id, pid, every: backup?.everySeconds ?? 0 }];
   }));
 }

@@ -5,7 +5,7 @@ import { RemovalService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
-const SECRET_FILES = ["cluster.keyring", "cluster/records"];
+const SECRET_FILES = ["cluster.keyring", "cluster/records", "labels.key"];
 
 /** Stops a node's agent, and returns the files with secrets that its data directory still has. */
 async function leftBy({ running, dataDir }: TestNode): Promise<string[]> {

@@ -26,7 +26,7 @@ import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { RepositoryStore } from "../../agent/storage/backups/repository_store.ts";
 import { VoteStore } from "../../agent/storage/volumes/vote_store.ts";
 import { verifyRecord } from "../../agent/trust/beacon/signatures.ts";
-import { decodeLabels } from "../../agent/workloads/labels.ts";
+import { decodeLabels, WITHOUT_LABELS } from "../../agent/workloads/labels.ts";
 import { findContext, readContexts } from "../../cli/options/contexts.ts";
 import { SavedClusterSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { formatRefusal } from "../../runtime/lib/formats.ts";
@@ -93,7 +93,7 @@ for (const release of RELEASES) {
     await checkDataFormat(HERE + release);
     const replica = { application: "shop", service: "db", slot: 1 };
     const request = { imageRef: "db:1", replica, mounts: [{ source: "shop_pg" }], volumeCopies: 2 };
-    has(decodeLabels(JSON.parse(sample("labels.json"))), {
+    has(decodeLabels(JSON.parse(sample("labels.json")), WITHOUT_LABELS), {
       request,
       isComplete: true,
       generation: 1,

@@ -33,6 +33,8 @@ export interface SealedLabelsOptions {
 export class SealedLabels {
   /** Called when this node's workloads must be sealed and published again. */
   onChange: () => void = () => {};
+  /** Called when the members or their releases may have changed. */
+  onRefresh: () => void = () => {};
   readonly #options: SealedLabelsOptions;
   /** The cluster's latest keys, the current one first. */
   #keys: SealingKey[];
@@ -50,6 +52,7 @@ export class SealedLabels {
   /** Call this after a change of the cluster's keys, of its members, or of their releases. */
   refresh(): void {
     const { keys, core } = this.#options;
+    this.onRefresh();
     const key = keys.current();
     const isSealing = membersBelow(core, SEALED_LABELS_LEVEL).length === 0;
     if (key.id === this.#keys[0].id && isSealing === this.#isSealing) return;

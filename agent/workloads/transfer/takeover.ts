@@ -183,7 +183,7 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   // restarts first.
   const isHeld = workload.phase === "backing-off";
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
-  await engine.setLabels(id, encodeLabels(own));
+  await engine.setLabels(id, encodeLabels(own, context.options.labelCipher));
   workload.record = own;
   workload.enter(workload.phase, workload.reason);
 }

@@ -121,6 +121,24 @@ export const steps: Steps = async (test, trust) => {
     assert.doesNotMatch(plan, /label-marker/);
   });
 
+  await test.step("no file of a node has the value of a label", async () => {
+    const filesWith = async ({ host, dataDir, stateDir }: typeof n1, text: string) => {
+      const args = [
+        "-rlF",
+        "--devices=skip",
+        "--exclude=reserve",
+        "--exclude-dir=rootfs",
+        "--",
+        text,
+        dataDir,
+        stateDir,
+      ];
+      return (await host.runCommand({ program: "grep", args, timeoutMs: 60_000 })).stdout;
+    };
+    assert.match(await filesWith(n2, "hypercore.agent/labels"), /meta\.db/);
+    for (const agent of agents) assert.equal(await filesWith(agent, "label-marker"), "");
+  });
+
   await test.step("another application gets only a free path, and not with a scope", async () => {
     const client = await trust.client(
       "news-ci",

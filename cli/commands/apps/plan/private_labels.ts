@@ -19,7 +19,9 @@ export async function keepLabelsPrivate(
   // Release 0.4.0 has no private labels.
   if (known.featureLevel === 0 || known.featureLevel >= SEALED_LABELS_LEVEL || !known.isDeployed) return;
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
-  const workloads = states.flatMap((state) => state.workloads).filter((workload) => !hasEnded(workload));
+  // Replicas that have ended count too, or an unchanged one-shot service would run again.
+  const workloads = states.flatMap((state) => state.workloads)
+    .toSorted((a, b) => Number(hasEnded(a)) - Number(hasEnded(b)));
   for (const service of application.services) {
     const replica = workloads.find(({ sourceRequest }) =>
       sourceRequest?.replica?.application === application.name &&
