@@ -76,7 +76,8 @@ function readPlan() {
   const path = PATH_CHOICES.find((each) => each === values.path);
   if (path === undefined) throw new Error(`--path is one of ${PATH_CHOICES.join(", ")}`);
   const { mixed: isMixed, from, logs } = values;
-  const all = isMixed ? KINDS : [ROLLING_UPGRADE, ...KINDS];
+  // Volumes get their spare only when all nodes are upgraded.
+  const all = isMixed ? KINDS.filter(({ hasSpare }) => hasSpare !== true) : [ROLLING_UPGRADE, ...KINDS];
   const kinds = all.filter(({ name }) => new RegExp(values.only).test(name));
   if (kinds.length === 0) {
     throw new Error(`--only matches none of:\n${all.map(({ name }) => name).join("\n")}`);
