@@ -61,6 +61,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     await write(LABELS);
     await cli("up");
     assert.deepEqual((await workloads()).at(-1)!.sourceRequest!.labels, PLAIN);
+    assert.doesNotMatch(JSON.stringify(await node.engine.list()), /hunter2/);
     await write({ long: "x".repeat(MAX_PRIVATE_LABELS_LENGTH) });
     assert.match((await cli("up", { expected: 1 })).all, /"web": its labels have more than/);
   });
