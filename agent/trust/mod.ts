@@ -18,6 +18,7 @@ import { SignedCalls } from "./beacon/signed_calls.ts";
 import type { Candidate } from "./policy/candidates.ts";
 import { openPolicies, type Policies } from "./policy/mod.ts";
 import { type ClusterProofs, openProofs, type Proofs, type ProofsOptions } from "./proof/mod.ts";
+import { NameOwners } from "./usage/owners.ts";
 
 export interface LocalTrustOptions extends Pick<BeaconOptions, "identity" | "engine" | "onReload"> {
   later: Pick<BeaconOptions, "onChange"> & {
@@ -100,7 +101,8 @@ export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions)
   const { beacons, beacons: { beacon } } = localTrust;
   const { network, pins, members: { enrolled } } = cluster;
   const signedCalls = new SignedCalls({ nodeId, enrolled, publicKeyOf: (id) => pins.publicKeyOf(id) });
-  const clusterProofs = stack.add(proofs.join({ cluster, network, beacon }));
+  const owners = new NameOwners(cluster.records);
+  const clusterProofs = stack.add(proofs.join({ cluster, network, beacon, enrolled, owners }));
   const { attestations } = stack.add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));
   return { ...localTrust, signedCalls, attestations, clusterProofs };
 }

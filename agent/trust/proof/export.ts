@@ -10,7 +10,7 @@ import {
 import { MAX_LOG_BYTES } from "./log.ts";
 import { type AnnouncedProof, type ProofVerdict, verifyInPortions } from "./verifier.ts";
 
-/** Format name in the first line of an exported proof log. */
+/** Format in which a node sends one proof log to another node. Until 0.5.0, `proof export` wrote it too. */
 const EXPORT_FORMAT = "hypercore-proof/1";
 /**
  * Maximum size of an exported proof log, in bytes. It is enough for the longest log, plus a header with the
@@ -27,49 +27,75 @@ export interface ProofExport {
 
 /** Formats an export of a proof log: the node's identity, then the proofs, one canonical JSON value per line. */
 export function exportText({ claim, workload, lines }: ProofExport): string {
-  const header = canonicalJson({
-    format: EXPORT_FORMAT,
-    node_id: claim.nodeId,
-    public_key: claim.publicKey.toBase64(),
-    rotations: claim.rotations.map((record) => ({ ...record })),
-    workload,
-  });
+  const header = canonicalJson({ format: EXPORT_FORMAT, ...identityFields(claim), workload });
   return [header, ...lines].map((line) => `${line}\n`).join("");
+}
+
+/** Returns the fields with which an export states a node's identity. */
+export function identityFields(
+  { nodeId, publicKey, rotations }: IdentityClaim,
+): Record<string, CanonicalValue> {
+  return {
+    node_id: nodeId,
+    public_key: publicKey.toBase64(),
+    rotations: rotations.map((record) => ({ ...record })),
+  };
+}
+
+/** Reports whether a file starts like the export of one proof log. */
+export function isSingleLog(bytes: Uint8Array): boolean {
+  const start = `{"format":"${EXPORT_FORMAT}"`;
+  return new TextDecoder().decode(bytes.subarray(0, start.length)) === start;
 }
 
 /** Parses an exported proof log without verifying the proofs. Returns the reason if the format is invalid. */
 export function parseExport(bytes: Uint8Array): ProofExport | { reason: string } {
-  if (bytes.length > MAX_EXPORT_BYTES) return { reason: `it is larger than ${MAX_EXPORT_BYTES} bytes` };
+  const read = textLines(bytes, MAX_EXPORT_BYTES);
+  if ("reason" in read) return read;
+  const [first, ...lines] = read;
+  const invalid = (reason: string) => ({
+    reason: `its first line is not the header of a proof export: ${reason}`,
+  });
+  const header = parseIdentity(first, ["format", "workload"]);
+  if ("reason" in header) return invalid(header.reason);
+  const { claim, fields: { format, workload } } = header;
+  if (format !== EXPORT_FORMAT) return invalid(`format is not "${EXPORT_FORMAT}"`);
+  return typeof workload === "string" ? { claim, workload, lines } : invalid("an id is not a string");
+}
+
+/** Splits an exported file into lines. Returns the reason if it is too large, not text, or cut off. */
+export function textLines(bytes: Uint8Array, maxBytes: number): string[] | { reason: string } {
+  if (bytes.length > maxBytes) return { reason: `it is larger than ${maxBytes} bytes` };
   let text: string;
   try {
     text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
     return { reason: "it is not text" };
   }
-  if (!text.endsWith("\n")) return { reason: "it is cut off" };
-  const [first, ...lines] = text.slice(0, -1).split("\n");
-  const header = parseHeader(first);
-  return "reason" in header
-    ? { reason: `its first line is not the header of a proof export: ${header.reason}` }
-    : { ...header, lines };
+  return text.endsWith("\n") ? text.slice(0, -1).split("\n") : { reason: "it is cut off" };
 }
 
-function parseHeader(line: string): Omit<ProofExport, "lines"> | { reason: string } {
+/**
+ * Parses a line with {@linkcode identityFields} and the fields `others`, without verifying the identity.
+ * Returns the reason if the line is malformed.
+ */
+export function parseIdentity(
+  line: string,
+  others: readonly string[] = [],
+): { claim: IdentityClaim; fields: Record<string, CanonicalValue> } | { reason: string } {
   const read = parseCanonical(line);
   if ("reason" in read) return read;
   if (typeof read.value !== "object" || read.value === null) return { reason: "it is not an object" };
   const fields = read.value as Record<string, CanonicalValue>;
-  if (fields.format !== EXPORT_FORMAT) return { reason: `format is not "${EXPORT_FORMAT}"` };
-  if (Object.keys(fields).join() !== "format,node_id,public_key,rotations,workload") {
+  if (Object.keys(fields).join() !== ["node_id", "public_key", "rotations", ...others].sort().join()) {
     return { reason: "it has missing or unknown fields" };
   }
-  const { node_id, public_key, workload } = fields;
-  const publicKey = fromBase64(public_key, PUBLIC_KEY_BYTES);
+  const publicKey = fromBase64(fields.public_key, PUBLIC_KEY_BYTES);
   if (publicKey === undefined) return { reason: "public_key is not 32 bytes in base64" };
-  if (typeof node_id !== "string" || typeof workload !== "string") return { reason: "an id is not a string" };
+  if (typeof fields.node_id !== "string") return { reason: "an id is not a string" };
   const parsed = parseRotations(fields.rotations);
   if ("reason" in parsed) return parsed;
-  return { claim: { nodeId: node_id, publicKey, rotations: parsed.rotations }, workload };
+  return { claim: { nodeId: fields.node_id, publicKey, rotations: parsed.rotations }, fields };
 }
 
 /** Expected properties of a proof log that was received from another node. */

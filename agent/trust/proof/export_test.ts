@@ -45,7 +45,10 @@ Deno.test("an invalid export is refused with the reason", () => {
   assert.match(reason(""), /cut off/);
   assert.match(reason("x\n"), /not JSON/);
   assert.match(reason("null\n"), /not an object/);
-  assert.match(reason('{"format":"other"}\n'), /format is not/);
+  assert.match(
+    reason(exportText({ claim: memoryIdentity(), workload, lines: [] }).replace("/1", "/9")),
+    /format is not/,
+  );
   assert.match(reason('{"format":"hypercore-proof/1"}\n'), /missing or unknown fields/);
   assert.match(reason(new Uint8Array([0xff, 0x0a])), /not text/);
   assert.match(reason(new Uint8Array(MAX_EXPORT_BYTES + 1)), /larger than/);

@@ -8,35 +8,35 @@ import { Counter, Histogram, type Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/random.ts";
 import {
   ExportProofRequestSchema,
+  NodeProofService,
   ProofService,
   ShowProofRequestSchema,
   VerifyProofRequestSchema,
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { setTimer } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { verifiedClaim } from "../beacon/mod.ts";
 import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { verifyExport } from "./export.ts";
 import { type AccessRule, clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { ownWorkload, rules } from "../../rpc/scope.ts";
+import { rules } from "../../rpc/scope.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ProofLogs, PROOFS_DIR } from "./log.ts";
 import { announcedProof, sampleProof, verifyMessage } from "./message.ts";
-import { clusterProofs, proofService } from "./proof_service.ts";
+import { clusterProofs } from "./cluster_proofs.ts";
+import { type CollectorOptions, EXPORT_MS, findWorkload, listOwnLogs, ProofCollector } from "./collector.ts";
+import { exportOwnLog, proofService } from "./proof_service.ts";
 import { ProofQueries, type ProofQueriesOptions } from "./query.ts";
 import { type ProofObservation, ProofRecorder } from "./recorder.ts";
 
-/** Timeout for fetching a proof log from another node, milliseconds. */
-const EXPORT_MS = 10_000;
 /**
  * How the result of verifying another node's proofs of resource use affects that node's reputation. `UNKNOWN`
  * means that the proofs are unavailable, and has no effect.
@@ -65,11 +65,15 @@ export interface Proofs extends Feature {
    * Call once this node has joined its cluster. Returns access to the proofs (signed reports of resource use)
    * of all nodes.
    */
-  join(options: { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }): ClusterProofs;
+  join(
+    options:
+      & { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }
+      & Pick<CollectorOptions, "enrolled" | "owners">,
+  ): ClusterProofs;
 }
 
 /**
- * Access to the proofs of all nodes. Calls are forwarded to the workload's node, and the returned proofs are
+ * Access to the proofs of all nodes. The proofs are fetched from the nodes that ran the workload, and are
  * verified on this node.
  */
 export interface ClusterProofs extends Feature {
@@ -107,23 +111,29 @@ export function openProofs(
   });
   return {
     recorder,
-    join({ cluster: { core, view }, network, beacon }) {
+    join({ cluster: { core, view }, network, beacon, enrolled, owners }) {
       const claimOf = (nodeId: string) => verifiedClaim(core, nodeId);
       isInCluster = (id) => core.find(id).kind === "found";
       const random = systemRandom();
-      const local = proofService({ recorder, identity, nodeName, get: (id) => manager.get(id), observe });
-      const methods = clusterProofs(local, {
-        view,
-        network,
+      const ownLogs = { recorder, identity, nodeName, get: (id: string) => manager.get(id), observe };
+      const own: CollectorOptions["own"] = {
+        origins: () => logs.origins(),
+        export: (id) => exportOwnLog(id, ownLogs),
+        newest: (id) => announcedProof(manager.find(id)?.proof),
+      };
+      const methods = clusterProofs({
+        collector: new ProofCollector({ core, view, enrolled, network, own, owners }),
+        currentId: (id) => findWorkload(view, id)?.workload.id,
+        identity,
         nodeName,
         claimOf,
-        announced: (id) => announcedProof(findWorkload(view, id)?.workload.proof),
         observe,
         onVerdict(nodeId, result) {
           const reputationEvent = EVENT_OF_VERDICT[result];
           if (reputationEvent !== undefined) beacon.note(nodeId, reputationEvent);
         },
       });
+      // The collector applies the scope, because only the logs say whose a removed workload was.
       const inspect: AccessRule = { role: "read", scope: "request" };
       return {
         queries: new ProofQueries({
@@ -137,12 +147,17 @@ export function openProofs(
           methods,
           access: { show: inspect, verify: inspect, export: inspect },
           fields: [
-            rules(ShowProofRequestSchema, { id: ownWorkload, count: "free" }),
-            rules(VerifyProofRequestSchema, { id: ownWorkload, proofHash: "free" }),
-            rules(ExportProofRequestSchema, { id: ownWorkload }),
+            rules(ShowProofRequestSchema, { id: "free", count: "free" }),
+            rules(VerifyProofRequestSchema, { id: "free", proofHash: "free" }),
+            rules(ExportProofRequestSchema, { id: "free" }),
           ],
         })],
-        peerApis: [peerApi(ProofService, { methods: local })],
+        peerApis: [
+          peerApi(ProofService, { methods: proofService(ownLogs) }),
+          peerApi(NodeProofService, {
+            methods: { list: async (wanted) => ({ workloadIds: await listOwnLogs(wanted, own) }) },
+          }),
+        ],
       };
     },
     [Symbol.asyncDispose]: () => recorder[Symbol.asyncDispose](),
@@ -178,15 +193,6 @@ function remoteVerifier(
       return { verdict: { result: "UNKNOWN", reason: `the proofs cannot be fetched: ${reason}` }, claim };
     }
   };
-}
-
-function findWorkload(view: ClusterView, id: string): ListedInstance | undefined {
-  try {
-    return view.find(id);
-  } catch (error) {
-    if (error instanceof RuntimeError) return undefined; // The workload id is invalid, unknown or ambiguous.
-    throw error;
-  }
 }
 
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];

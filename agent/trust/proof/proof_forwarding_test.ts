@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { create, type DescService } from "@bufbuild/protobuf";
 import {
   type Client,
+  Code,
+  ConnectError,
   createClient,
   createContextValues,
   createRouterTransport,
@@ -14,12 +16,14 @@ import {
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import { type ApiClient, CLIENT, type Role } from "../../rpc/principal.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";
+import { clusterProofs } from "./cluster_proofs.ts";
+import { type CollectorOptions, MAX_COLLECTED_BYTES, ProofCollector } from "./collector.ts";
 import { entryLine, peekLine, type ProofEntry } from "./entry.ts";
 import { exportText } from "./export.ts";
-import { clusterProofs, type ClusterProofsOptions, verdictMessage } from "./proof_service.ts";
 import { testLog } from "./testing.ts";
 import type { AnnouncedProof } from "./verifier.ts";
 
@@ -29,7 +33,10 @@ const workload = "00000000000a";
 const lines = testLog(owner, 4);
 const hashes = lines.map((line) => peekLine(line)!.hash);
 
-/** Creates a node that requests proofs from a workload's owner, which may return false ones. */
+/**
+ * Creates a node that requests proofs from the node of the replica shop/web.1. That node may return false proofs,
+ * and like release 0.5.0 it cannot list its logs.
+ */
 function asker(
   options: {
     claim?: IdentityClaim;
@@ -50,52 +57,67 @@ function asker(
       export: ({ id }) => ({ workloadId: id, file: new TextEncoder().encode(text) }),
     })
   );
-  const local = createRouterTransport((router) =>
-    router.service(
-      ProofService,
-      clusterProofs({
-        show: ({ id }) => ({ workloadId: id, entries: ["local"] }),
-        verify: ({ id }) =>
-          verdictMessage({ result: "UNKNOWN", reason: "local" }, {
-            workloadId: id,
-            nodeId: "",
-            verifiedBy: "n1",
-          }),
-        export: ({ id }) => ({ workloadId: id, file: new TextEncoder().encode("local") }),
-      }, {
-        view: {
-          locate(id) {
-            if (id === "web" || id === workload) return { id: workload, nodeId: owner.nodeId };
-            if (id === "here") return { id: "00000000000b" };
-            throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
-          },
-        },
-        network: {
-          client: <S extends DescService>(service: S, nodeId: string): Client<S> => {
-            assert.equal(nodeId, owner.nodeId);
-            return createClient(service, remote);
-          },
-        },
-        nodeName: "n1",
-        onVerdict() {},
-        claimOf: () => options.claimOf,
-        announced: () => options.announced,
-        observe: (observation) => observed.push(observation.kind === "verified" ? observation.result : ""),
-      }),
-    )
-  );
-  return { observed, client: createClient(ProofService, local) };
+  const { announced } = options;
+  const instance = {
+    nodeId: owner.nodeId,
+    nodeName: "n2",
+    workload: {
+      id: workload,
+      sourceRequest: { replica: { application: "shop", service: "web", slot: 1 } },
+      proof: announced && { proofHash: announced.hash, metrics: { seq: String(announced.seq) } },
+    },
+  } as unknown as ListedInstance;
+  const node = {
+    id: owner.nodeId,
+    name: "n2",
+    isSelf: false,
+    life: "live",
+    kind: "hypercore",
+  } as NodeSummary;
+  const cause = new ConnectError("", Code.Unimplemented);
+  const unlisted = { list: () => Promise.reject(new RuntimeError("precondition", "", { cause })) };
+  const collector = new ProofCollector(fake<CollectorOptions>({
+    core: {
+      nodes: () => [node],
+      list: () => [instance],
+      find: (id: string) => ({ kind: "found", id, instances: [instance] }),
+    },
+    view: { find: () => instance },
+    enrolled: { everyone: [], isDenied: () => false },
+    network: {
+      client: <S extends DescService>(service: S) =>
+        (service.name === ProofService.name ? createClient(service, remote) : unlisted) as Client<S>,
+    },
+  }));
+  const methods = clusterProofs({
+    collector,
+    currentId: () => workload,
+    identity: other,
+    nodeName: "n1",
+    onVerdict() {},
+    claimOf: () => options.claimOf,
+    observe: (observation) => observed.push(observation.kind === "verified" ? observation.result : ""),
+  });
+  const local = createRouterTransport((router) => router.service(ProofService, methods));
+  return { observed, methods, collector, client: createClient(ProofService, local) };
 }
 
-Deno.test("proof calls are forwarded to the workload's node", async () => {
+Deno.test("proofs are fetched from the workload's node", async () => {
   const { client } = asker();
   assert.deepEqual((await client.show({ id: "web", count: 2 })).entries, lines.slice(-2));
-  assert.match(new TextDecoder().decode((await client.export({ id: "web" })).file), /hypercore-proof\/1/);
-  for (const id of ["here", "00000000000c"]) {
-    assert.deepEqual((await client.show({ id })).entries, ["local"]);
-    assert.equal((await client.verify({ id })).reason, "local");
-    assert.equal(new TextDecoder().decode((await client.export({ id })).file), "local");
-  }
+  const { file } = await client.export({ id: "web" });
+  assert(new TextDecoder().decode(file).endsWith(`${lines.join("\n")}\n`));
+});
+
+Deno.test("a service is incomplete while a node cannot list its removed replicas", async () => {
+  const { result, reason, summary } = await asker().client.verify({ id: "shop/web" });
+  assert.deepEqual([result, reason, summary?.count], ["INCOMPLETE", 'node "n2" did not send its proofs', 4n]);
+});
+
+Deno.test("the size of the collected logs is limited", async () => {
+  const { collector } = asker({ file: "x".repeat(MAX_COLLECTED_BYTES + 1) });
+  const { signal } = new AbortController();
+  await assert.rejects(collector.collect("shop/web", { signal }), { code: "exhausted" });
 });
 
 Deno.test("a remote log is verified by the requesting node", async () => {
@@ -126,23 +148,23 @@ Deno.test("a remote node's false verdict has no effect", async () => {
     const verdict = await client.verify({ id: "web" });
     assert.equal(verdict.result, result, verdict.reason);
     assert.match(verdict.reason, reason);
-    assert.deepEqual(observed, [result]);
+    assert.deepEqual(observed, result === "UNKNOWN" ? [] : [result]);
   }
 });
 
 Deno.test("the role read gets no proof in which 0.5.0 has stored the values of labels", async () => {
   const call = async (role: Role, labels: Record<string, string>) => {
     const line = entryLine({ ...peekLine(lines[0]) as ProofEntry, spec: { labels } });
-    const file = new TextEncoder().encode(exportText({ claim: owner, workload, lines: [line] }));
-    const proofs = clusterProofs(
-      { show: () => ({ entries: [line] }), export: () => ({ file }), verify: () => ({}) },
-      fake<ClusterProofsOptions>({ view: { locate: (id: string) => ({ id }) } }),
-    );
+    const proofs = asker({ lines: [line] }).methods;
     const values = createContextValues().set(CLIENT, { principal: { role } } as ApiClient);
-    const context = { values } as HandlerContext;
+    const context = {
+      values,
+      requestHeader: new Headers(),
+      signal: new AbortController().signal,
+    } as HandlerContext;
     const results = await Promise.allSettled([
-      proofs.show(create(ShowProofRequestSchema), context),
-      proofs.export(create(ExportProofRequestSchema), context),
+      proofs.show(create(ShowProofRequestSchema, { id: workload }), context),
+      proofs.export(create(ExportProofRequestSchema, { id: workload }), context),
     ]);
     return results.map((result) => result.status === "rejected" ? result.reason.code : "shown");
   };

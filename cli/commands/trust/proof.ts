@@ -1,11 +1,12 @@
-import { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import { type ProofPart, ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { formatTable, formatTime, printable } from "../../output/mod.ts";
-import type { ShownVerdict } from "./proof_file.ts";
+import type { FileVerdict } from "./proof_file.ts";
 
 export interface ProofOptions extends ClientOptions {
   id?: string;
@@ -56,8 +57,8 @@ export async function proofShow(
 }
 
 /**
- * Runs `hypercore proof verify`. Verifies the proofs of a workload's resource use. With `--file`, verifies an exported file
- * instead, without an agent.
+ * Runs `hypercore proof verify`. Verifies the proofs of a workload's resource use. Given a file, verifies
+ * that export instead, without an agent.
  */
 export async function proofVerify(
   given: string | undefined,
@@ -67,10 +68,13 @@ export async function proofVerify(
   if (options.hash !== undefined && !/^[0-9a-f]{64}$/.test(options.hash)) {
     throw new UsageError(`--hash: "${printable(options.hash)}" is not 64 hex digits`);
   }
-  if (options.file !== undefined) {
-    if ((given ?? options.id) !== undefined) throw new UsageError("give an id or --file, not both");
+  if (options.file !== undefined && (given ?? options.id) !== undefined) {
+    throw new UsageError("give an id or --file, not both");
+  }
+  const file = given !== undefined && await isPath(given) ? given : options.file;
+  if (file !== undefined) {
     const { verifyFile } = await import("./proof_file.ts");
-    return await printVerdict(await verifyFile(options.file, options, io), options, io);
+    return await printVerdict(await verifyFile(file, options, io), options, io);
   }
   for (const [flag, value] of [["--public-key", options.publicKey], ["--node-id", options.nodeId]]) {
     if (value !== undefined) throw new UsageError(`${flag} requires --file`);
@@ -79,7 +83,13 @@ export async function proofVerify(
   const api = connectApi(options, io);
   const answer = await api.client(ProofService).verify({ id, proofHash: options.hash ?? "" })
     .catch(api.failure(`Cannot verify the proofs of "${id}"`));
-  return await printVerdict(answer, options, io);
+  return await printVerdict({ verdict: answer }, options, io);
+}
+
+/** Reports whether an argument is a path. No workload's name has a dot or a slash, except `APP/SERVICE`. */
+async function isPath(text: string): Promise<boolean> {
+  if (parseServiceName(text) === undefined) return /[./]/.test(text);
+  return await Deno.stat(text).then(({ isFile }) => isFile, () => false);
 }
 
 /** Runs `hypercore proof export ID`. Writes all proofs of a workload to standard output or a file. */
@@ -92,21 +102,31 @@ export async function proofExport(
   const api = connectApi(options, io);
   const { file } = await api.client(ProofService).export({ id })
     .catch(api.failure(`Cannot export the proofs of "${id}"`));
-  if (options.output === undefined) {
-    await io.out(file);
-    return exitCode.ok;
-  }
-  await Deno.writeFile(options.output, file, { createNew: true }).catch((error: Error) => {
-    const reason = error instanceof Deno.errors.AlreadyExists ? "it exists already" : error.message;
-    throw new CommandError(`Cannot write "${options.output}": ${reason}`, exitCode.failed, { cause: error });
-  });
-  await printDone(`Wrote the proofs of "${id}" to ${options.output}.`, io);
+  if (options.output === undefined) await io.out(file);
+  else await writeExport(file, { path: options.output, what: `the proofs of "${id}"` }, io);
   return exitCode.ok;
 }
 
+/** Writes an export to a new file. `what` names the content for the user. */
+export async function writeExport(
+  file: Uint8Array,
+  { path, what }: { path: string; what: string },
+  io: Io,
+): Promise<void> {
+  await Deno.writeFile(path, file, { createNew: true }).catch((error: Error) => {
+    const reason = error instanceof Deno.errors.AlreadyExists ? "it exists already" : error.message;
+    throw new CommandError(`Cannot write "${path}": ${reason}`, exitCode.failed, { cause: error });
+  });
+  await printDone(`Wrote ${what} to ${path}.`, io);
+}
+
 /** Prints the result of a proof verification. Returns the exit code, which is 0 only for VALID. */
-async function printVerdict(verdict: ShownVerdict, options: { json?: true }, io: Io): Promise<number> {
-  const { result, reason, workloadId, nodeId, badSeq, summary, note } = verdict;
+async function printVerdict(
+  { verdict, note }: FileVerdict,
+  options: { json?: true },
+  io: Io,
+): Promise<number> {
+  const { result, reason, workloadId, nodeId, badSeq, summary, parts } = verdict;
   if (options.json) {
     const shown = {
       result,
@@ -126,16 +146,24 @@ async function printVerdict(verdict: ShownVerdict, options: { json?: true }, io:
         wallMs: Number(summary.wallMs),
         imageDigest: summary.imageDigest,
         hypervisorType: summary.hypervisorType,
+        parts: parts.map((part) => ({
+          workload: part.workloadId,
+          name: part.name,
+          node: part.nodeId,
+          cpuUs: Number(part.summary?.cpuUs),
+          wallMs: Number(part.summary?.wallMs),
+        })),
       }),
     };
     await io.out(`${JSON.stringify(shown, null, 2)}\n`);
   } else {
     const where = badSeq > 0n ? ` at proof ${badSeq}` : "";
     const lines = [`${result}${where}${reason === "" ? "" : `: ${printable(reason)}`}`];
+    if (nodeId !== "" && result !== "UNKNOWN" && parts.length <= 1) {
+      lines.push(`workload  ${printable(workloadId)}`, `node      ${printable(nodeId)}`);
+    }
     if (summary !== undefined) {
       lines.push(
-        `workload  ${workloadId}`,
-        `node      ${nodeId}`,
         `proofs    ${summary.count}${
           summary.dropped > 0n ? `, and ${summary.dropped} summarized in a checkpoint` : ""
         }`,
@@ -146,10 +174,25 @@ async function printVerdict(verdict: ShownVerdict, options: { json?: true }, io:
         `last hash ${summary.lastHash}`,
       );
     }
-    await io.out(`${lines.join("\n")}\n`);
+    await io.out(`${lines.join("\n")}\n${parts.length > 1 ? `\n${partsTable(parts)}` : ""}`);
   }
-  if (note !== undefined && result === "VALID") await io.err(`hypercore: ${note}\n`);
+  if (note !== undefined && (result === "VALID" || result === "INCOMPLETE")) {
+    await io.err(`hypercore: ${note}\n`);
+  }
   return result === "VALID" ? exitCode.ok : exitCode.failed;
+}
+
+function partsTable(parts: readonly ProofPart[]): string {
+  return formatTable(
+    ["WORKLOAD", "NAME", "NODE", "TIME", "CPU"],
+    parts.map(({ workloadId, name, nodeId, summary }) => [
+      workloadId,
+      printable(name),
+      nodeId,
+      seconds(Number(summary?.wallMs), 1e3),
+      seconds(Number(summary?.cpuUs), 1e6),
+    ]),
+  );
 }
 
 function readEntry(line: string, id: string): ShownEntry {

@@ -1,67 +1,104 @@
 import { Buffer } from "node:buffer";
 import { createPublicKey } from "node:crypto";
-import type { VerifyProofResponse } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import { create } from "@bufbuild/protobuf";
+import {
+  type VerifyProofResponse,
+  VerifyProofResponseSchema,
+} from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import {
   fromBase64,
+  type IdentityClaim,
   isSameBytes,
   PUBLIC_KEY_BYTES,
   verifyClaim,
 } from "../../../agent/trust/beacon/identity.ts";
-import { MAX_EXPORT_BYTES, parseExport } from "../../../agent/trust/proof/export.ts";
-import { verdictMessage } from "../../../agent/trust/proof/proof_service.ts";
-import { type ProofVerdict, verifyLines } from "../../../agent/trust/proof/verifier.ts";
+import { peekLine } from "../../../agent/trust/proof/entry.ts";
+import { isSingleLog, parseExport } from "../../../agent/trust/proof/export.ts";
+import { combinedVerdict } from "../../../agent/trust/proof/runs.ts";
+import {
+  MAX_SEALED_BYTES,
+  openSealed,
+  PROOFS_FORMAT,
+  type SealedFile,
+} from "../../../agent/trust/proof/sealed_file.ts";
+import { verifyLines } from "../../../agent/trust/proof/verifier.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 
-/** Printed result of a proof verification. */
-export type ShownVerdict = Omit<VerifyProofResponse, "$typeName" | "$unknown" | "summary"> & {
-  summary?: Omit<NonNullable<VerifyProofResponse["summary"]>, "$typeName" | "$unknown">;
-  /**
-   * Warning that the node is not authenticated: neither a public key nor a node id was given, so the proofs could be from another
-   * node.
-   */
+/** Result of verifying an exported file. */
+export interface FileVerdict {
+  verdict: VerifyProofResponse;
+  /** Warning that no public key or node id was given, so that anyone could have written the file. */
   note?: string;
-};
+}
 
-/** Verifies a file with exported proofs, without an agent. */
+/** The nodes that the user trusts, by id or by key. */
+interface Anchors {
+  nodeIds?: string[];
+  key?: Uint8Array;
+}
+
+/** Verifies a file from `proof export`, without an agent. */
 export async function verifyFile(
   file: string,
   options: { publicKey?: string; nodeId?: string; hash?: string },
   io: Io,
-): Promise<ShownVerdict> {
+): Promise<FileVerdict> {
   const key = options.publicKey === undefined ? undefined : readKey(options.publicKey, io);
-  const read = parseExport(await readFile(file));
-  const subject = {
-    workloadId: "workload" in read ? read.workload : "",
-    nodeId: "claim" in read ? read.claim.nodeId : "",
-    verifiedBy: "",
-  };
-  const verdict = judge();
-  const message = verdictMessage(verdict, subject) as unknown as ShownVerdict;
-  const isAnchored = key !== undefined || options.nodeId !== undefined;
-  return {
-    ...message,
-    reason: message.reason ?? "",
-    badSeq: message.badSeq ?? 0n,
-    ...(!isAnchored && {
-      note:
-        `the signer ${subject.nodeId} was not compared with a node you trust; get that node's id with "hypercore node identity show", and pass it as --node-id`,
-    }),
-  };
+  const anchors = { key, nodeIds: options.nodeId?.split(",") };
+  const read = openExport(await readFile(file));
+  if ("reason" in read) return { verdict: invalid(read.reason) };
+  const distrust = distrustOf(read, anchors);
+  if (distrust !== undefined) return { verdict: invalid(distrust) };
+  const note = key === undefined && options.nodeId === undefined
+    ? `the signer ${read.exporter.nodeId} was not compared with a node you trust; get that node's id with "hypercore node identity show", and pass it as --node-id`
+    : undefined;
+  return { verdict: verifyProofs(read, options.hash), note };
+}
 
-  function judge(): ProofVerdict {
-    if ("reason" in read) return { result: "INVALID", reason: read.reason };
-    const { claim, workload, lines } = read;
-    if (options.nodeId !== undefined && claim.nodeId !== options.nodeId) {
-      return { result: "INVALID", reason: `it comes from node ${claim.nodeId}` };
-    }
+/** Opens a sealed file. A file of release 0.5.0 has one log and no seal, and counts as exported by the log's node. */
+function openExport(bytes: Uint8Array): SealedFile | { reason: string } {
+  if (!isSingleLog(bytes)) return openSealed(bytes);
+  const log = parseExport(bytes);
+  return "reason" in log ? log : { format: PROOFS_FORMAT, about: {}, exporter: log.claim, sections: [log] };
+}
+
+/**
+ * Returns why a file is not from the trusted nodes. Either the exporting node must be trusted, which vouches for
+ * the others, or every node that has signed proofs.
+ */
+function distrustOf(
+  { format, exporter, sections }: SealedFile,
+  { nodeIds, key }: Anchors,
+): string | undefined {
+  const reasonAgainst = (claim: IdentityClaim) => {
+    if (nodeIds?.includes(claim.nodeId) === false) return `it comes from node ${claim.nodeId}`;
     const identity = verifyClaim(claim);
-    if (key !== undefined && !("keys" in identity && identity.keys.some((each) => isSameBytes(each, key)))) {
-      return { result: "INVALID", reason: "its node never had the given key" };
-    }
-    return verifyLines(lines, { claim, workload, wantedHash: options.hash });
+    const hasKey = key === undefined ||
+      ("keys" in identity && identity.keys.some((each) => isSameBytes(each, key)));
+    return hasKey ? undefined : "its node never had the given key";
+  };
+  const areSignersTrusted = format === PROOFS_FORMAT && sections.length > 0 &&
+    sections.every(({ claim }) => reasonAgainst(claim) === undefined);
+  return areSignersTrusted ? undefined : reasonAgainst(exporter);
+}
+
+function verifyProofs({ about, sections }: SealedFile, wantedHash: string | undefined): VerifyProofResponse {
+  const logs = sections.map(({ claim, lines, workload }) => {
+    const workloadId = workload ?? peekLine(lines[0] ?? "")?.body.workload ?? "";
+    const verdict = verifyLines(lines, { claim, workload: workloadId });
+    return { workloadId, nodeId: claim.nodeId, lines, verdict };
+  });
+  if (new Set(logs.map(({ workloadId, nodeId }) => `${workloadId} ${nodeId}`)).size < logs.length) {
+    return invalid("it contains a log twice");
   }
+  const missing = Array.isArray(about.missing) ? about.missing.map(String) : [];
+  return combinedVerdict(logs, { missing, wantedHash });
+}
+
+function invalid(reason: string): VerifyProofResponse {
+  return create(VerifyProofResponseSchema, { result: "INVALID", reason });
 }
 
 /** Parses a public key that the user gave in base64 or as the path of a PEM file. */
@@ -90,7 +127,7 @@ async function readFile(path: string): Promise<Uint8Array> {
     using file = await Deno.open(path);
     const { isDirectory, size } = await file.stat();
     if (isDirectory) throw new Error("it is a directory");
-    if (size > MAX_EXPORT_BYTES) throw new Error(`it is larger than ${MAX_EXPORT_BYTES} bytes`);
+    if (size > MAX_SEALED_BYTES) throw new Error(`it is larger than ${MAX_SEALED_BYTES} bytes`);
     return new Uint8Array(await new Response(file.readable).arrayBuffer());
   } catch (error) {
     throw new CommandError(`Cannot read "${path}": ${(error as Error).message}`, exitCode.failed, {

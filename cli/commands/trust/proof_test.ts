@@ -3,6 +3,7 @@ import { publicKeyPem } from "../../../agent/trust/beacon/identity.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { exportText } from "../../../agent/trust/proof/export.ts";
 import { verdictMessage } from "../../../agent/trust/proof/proof_service.ts";
+import { PROOFS_FORMAT, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
 import { testLog } from "../../../agent/trust/proof/testing.ts";
 import { verifyLines } from "../../../agent/trust/proof/verifier.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
@@ -72,7 +73,7 @@ Deno.test("proof verify prints the verdict and exits accordingly", async () => {
   const invalid = await runCli(["proof", "verify", workload, "--api", bad.address]);
   assert.deepEqual([invalid.code, invalid.out], [
     1,
-    "INVALID at proof 3: it is number 3 where 2 was expected\n",
+    `INVALID at proof 3: it is number 3 where 2 was expected\nworkload  ${workload}\nnode      ${identity.nodeId}\n`,
   ]);
   const json = await runCli(["proof", "verify", workload, "--json", "--api", bad.address]);
   assert.deepEqual([json.code, JSON.parse(json.out).result, JSON.parse(json.out).badSeq], [1, "INVALID", 3]);
@@ -114,6 +115,26 @@ Deno.test("an exported file is verified without an agent", async () => {
   const missing = await runCli(["proof", "verify", "--file", "/none/at/all"]);
   assert.deepEqual([missing.code, missing.out], [1, ""]);
   assert.match(missing.err, /Cannot read "\/none\/at\/all"/);
+});
+
+Deno.test("a file with the logs of several nodes needs a trusted exporter or signers", async () => {
+  const [exporter, second] = [memoryIdentity(), memoryIdentity()];
+  const sections = [{ claim: identity, lines }, { claim: second, lines: testLog(second, 2) }];
+  const verify = async (content: { sections: typeof sections; missing?: string[] }, ...args: string[]) => {
+    const about = { missing: content.missing ?? [] };
+    const sealed = sealFile({ ...content, format: PROOFS_FORMAT, about }, { identity: exporter, nowMs: 1 });
+    let shown = "";
+    await withFile(sealed, async (path) => {
+      const { code, out } = await runCli(["proof", "verify", path, ...args]);
+      shown = `${code} ${out}`;
+    });
+    return shown;
+  };
+  assert.match(await verify({ sections }, "--node-id", exporter.nodeId), /^0 VALID\n[^]*cpu +60.000s/);
+  assert.match(await verify({ sections }, "--node-id", `${identity.nodeId},${second.nodeId}`), /^0 VALID/);
+  assert.match(await verify({ sections }, "--node-id", identity.nodeId), /^1 INVALID: it comes from node/);
+  assert.match(await verify({ sections, missing: ["run 3"] }), /^1 INCOMPLETE: run 3\n[^]*cpu +60.000s/);
+  assert.match(await verify({ sections: [...sections, sections[0]] }), /^1 INVALID: it contains a log twice/);
 });
 
 Deno.test("proof export does not overwrite files", async () => {

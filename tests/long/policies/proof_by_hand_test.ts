@@ -3,18 +3,22 @@ import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { compact } from "../../../agent/trust/proof/log.ts";
 import { entryLine, peekLine, signBody } from "../../../agent/trust/proof/entry.ts";
 import { exportText } from "../../../agent/trust/proof/export.ts";
+import { PROOFS_FORMAT, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
 import { followingBody, testLog } from "../../../agent/trust/proof/testing.ts";
 
 const GUIDE = new URL("../../../docs/reference/proofs.md", import.meta.url).pathname;
 
 /** Runs the verification script of docs/reference/proofs.md on an exported log. */
-async function byHand(text: string): Promise<{ code: number; out: string }> {
+async function byHand(text: string | Uint8Array): Promise<{ code: number; out: string }> {
   const script = /^## Verify with standard tools$[\s\S]*?^```sh\n([\s\S]*?)^```$/m.exec(
     await Deno.readTextFile(GUIDE),
   )![1];
   const dir = await Deno.makeTempDir();
   try {
-    await Deno.writeTextFile(`${dir}/proofs.jsonl`, text);
+    await Deno.writeFile(
+      `${dir}/proofs.jsonl`,
+      typeof text === "string" ? new TextEncoder().encode(text) : text,
+    );
     const { code, stdout, stderr } = await new Deno.Command("/bin/sh", {
       args: ["-c", script, "check", `${dir}/proofs.jsonl`],
     }).output();
@@ -34,7 +38,7 @@ Deno.test("proofs are verified with jq and openssl as documented, forged ones ar
   const short = compact([...lines, entryLine(next)], { identity, nowMs: 9_000_000, keptBytes: 2_500 });
   for (const log of [[...lines, entryLine(next)], short]) {
     const text = exportText({ claim: identity, workload: "00000000000a", lines: log });
-    assert.deepEqual(await byHand(text), { code: 0, out: `VALID up to ${next.hash}\n` });
+    assert.deepEqual(await byHand(text), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
     if (log === short) continue;
     const forgeries: [string, RegExp][] = [
       [
@@ -59,4 +63,32 @@ Deno.test("proofs are verified with jq and openssl as documented, forged ones ar
       assert.match(out, reason);
     }
   }
+});
+
+/** Changes bytes all over a file, one at a time, and expects the script to reject each result. */
+async function assertChangesFail(file: Uint8Array): Promise<void> {
+  const text = new TextDecoder().decode(file);
+  // The bytes that no hash or signature covers directly: line feeds, the format, and the spare bits of base64.
+  const edges = Array.from(text.matchAll(/\n|(?<=hypercore-\w+\/)\d|.(?===)/g), ({ index }) => index);
+  const spread = Array.from({ length: 24 }, (_, i) => Math.floor(i * file.length / 24));
+  for (const at of [...edges, ...spread]) {
+    const { code, out } = await byHand(file.with(at, file[at] ^ 3));
+    assert.notEqual(code, 0, `byte ${at}: ${out}`);
+  }
+}
+
+Deno.test("the documented script verifies the logs of several nodes and their seal", async () => {
+  const [identity, other] = [memoryIdentity(), memoryIdentity()];
+  const sections = [identity, other].map((claim) => ({ claim, lines: testLog(claim, 2) }));
+  const seal = (missing: string[]) =>
+    sealFile({ format: PROOFS_FORMAT, about: { missing }, sections }, { identity, nowMs: 1 });
+  assert.deepEqual(await byHand(seal([])), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
+  assert.deepEqual(await byHand(seal(["run 3"])), {
+    code: 1,
+    out: `INCOMPLETE, exported by ${identity.nodeId}: run 3\n`,
+  });
+  const lines = new TextDecoder().decode(seal([])).split("\n");
+  assert.equal((await byHand(lines.toSpliced(-2, 1).join("\n"))).out, "INVALID: the seal\n");
+  assert.equal((await byHand(lines.toSpliced(1, 1).join("\n"))).out, "INVALID: there is no seal\n");
+  await assertChangesFail(seal([]));
 });
