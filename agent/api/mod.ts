@@ -47,10 +47,15 @@ export async function openAudit({ config, stack, log }: NodeContext): Promise<Au
 /** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
   { config: { nodeName }, stack }: NodeContext,
-  { cluster: { core, view, network, records }, audit }: { cluster: ClusterSubsystem; audit: AuditLog },
+  { cluster, scheduling, audit }: {
+    cluster: ClusterSubsystem;
+    scheduling: SchedulingSubsystem;
+    audit: AuditLog;
+  },
 ): Tokens {
+  const { core, view, network } = cluster;
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
-  return stack.add(openTokens(records));
+  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits }));
 }
 
 /** Starts serving calls from other nodes. All features must have been opened before. */

@@ -240,7 +240,7 @@ export async function startNode(
       apps: desired.apps,
     }),
   );
-  const tokens = openAccess(node, { cluster, audit });
+  const tokens = openAccess(node, { cluster, scheduling, audit });
   later.opened.subsystems = { cluster, network, storage, scheduling, operations };
 
   // 4. Connect the subsystems to the cluster, and join it.

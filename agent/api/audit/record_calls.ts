@@ -1,6 +1,10 @@
-import { type DescMethod, isMessage } from "@bufbuild/protobuf";
+import { type DescMethod, isMessage, toJsonString } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  TokenLimitsSchema,
+  UpdateTokenRequest_ValuesSchema,
+} from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { COMMAND_HEADER } from "../../trust/beacon/signed_command.ts";
 import { CALLER } from "../../cluster/peer/mod.ts";
 import { callName, type PeerApi, type Recorded } from "../../rpc/access.ts";
@@ -113,6 +117,8 @@ function objectOf(message: unknown, { fields }: Recorded): string {
     const value = values[name];
     if (typeof value === "boolean") return `${name}=${value}`;
     if (Array.isArray(value)) return value.map((each) => each.path ?? each).join();
+    if (isMessage(value, UpdateTokenRequest_ValuesSchema)) return `${name}=${value.values}`;
+    if (isMessage(value, TokenLimitsSchema)) return toJsonString(TokenLimitsSchema, value);
     // If the field contains a whole application, only its name is recorded.
     return String((value as { name?: string } | undefined)?.name ?? value ?? "");
   }).filter((text) => text !== "").join(" ");

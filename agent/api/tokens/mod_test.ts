@@ -1,7 +1,10 @@
 import assert from "node:assert/strict";
+import { create, fromBinary } from "@bufbuild/protobuf";
+import { TokenRecordSchema, UpdateTokenRequestSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_GRANTS } from "../scope.ts";
-import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./mod.ts";
+import { ApiTokens, type NewToken } from "./api_tokens.ts";
+import { MAX_TOKEN_TTL_MS } from "./token_rules.ts";
 import { formatToken, parseToken } from "./token_text.ts";
 
 const PIN = `sha256//${"A".repeat(42)}E=`;
@@ -77,6 +80,11 @@ Deno.test("invalid tokens are refused with the reason", async () => {
       [{ images: ["**"] }, /its registry must be named without/],
       [{ images: ["*.example/a"] }, /its registry must be named without/],
       [{ images: ["localhost:*/a"] }, /its registry must be named without/],
+      [{ scope: "", limits: { replicas: 1 } }, /only a token with a scope is limited/],
+      [{ limits: { cpus: NaN } }, /CPU limit must be from 0.001/],
+      [{ limits: { cpus: 0.0001 } }, /CPU limit must be from 0.001/],
+      [{ limits: { memoryBytes: 512n } }, /is 512 bytes, but a workload needs 4 MiB/],
+      [{ scope: "", managesData: true }, /for a token with a scope and the role operate/],
       [{ ports: Array(MAX_GRANTS + 1).fill("1") }, /more than 64 ports/],
     ] satisfies [Partial<NewToken>, RegExp][]
   ) {
@@ -92,4 +100,41 @@ Deno.test("a token that is stored under another name than its own is refused", a
   assert.equal(tokens.principalOf(text)?.name, "ann");
   await records.put("api-token/bob", records.get("api-token/ann")!.value!);
   assert.equal(tokens.principalOf(formatToken({ ...parseToken(text)!, name: "bob" })), undefined);
+});
+
+Deno.test("a scope may equal that of another token, and overlap it only if confirmed", async () => {
+  for (
+    const [first, second, isRejected] of [
+      ["acme-*", "acme-corp-*", true],
+      ["acme-corp-*", "acme-*", true],
+      ["acme-*", "blog,acme-web", true],
+      ["acme,acme-*", "acme", true],
+      ["acme-*", "acme", false],
+      ["acme-*", "acmecorp-*", false],
+      ["acme,acme-*", "acme-*,acme,acme-web", false],
+      ["", "acme", false],
+    ] as const
+  ) {
+    await using records = await memoryStore();
+    let nowMs = 0;
+    const tokens = new ApiTokens(records, () => nowMs);
+    await tokens.create({ ...ANN, scope: first });
+    const bob = { ...ANN, name: "bob", scope: second };
+    if (isRejected) await assert.rejects(tokens.create(bob), /overlaps the scope .* of the token "ann"/);
+    await tokens.create({ ...bob, allowsOverlap: isRejected });
+    nowMs += ANN.ttlMs;
+    await tokens.create(bob);
+  }
+});
+
+Deno.test("a token with limits lacks the hash that a node of 0.5.0 accepts", async () => {
+  await using records = await memoryStore();
+  const tokens = new ApiTokens(records);
+  const text = await tokens.create({ ...ANN, ttlMs: 0 });
+  for (const [replicas, hashBytes] of [[2, 0], [0, 32]]) {
+    await tokens.update(create(UpdateTokenRequestSchema, { name: "ann", limits: { replicas } }));
+    const { secretHash } = fromBinary(TokenRecordSchema, records.get("api-token/ann")!.value!);
+    assert.equal(secretHash.length, hashBytes);
+    assert.equal(tokens.principalOf(text)?.name, "ann");
+  }
 });

@@ -9,8 +9,10 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, collected, jsonOption, parsed } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
-import { parseInteger } from "../../parse/values.ts";
+import { parseInteger, parseMemoryMib, parseMilliCpus } from "../../parse/values.ts";
 
+/** Maximum value of `--replicas` in `hypercore token`. */
+const MAX_SCOPE_REPLICAS = 1_000_000;
 /** Maximum value of `--tail` in `hypercore audit`. */
 const MAX_AUDIT_ENTRIES = 5_000;
 /** Maximum value of `--since` in `hypercore audit` and of `--ttl` in `hypercore token create`, in milliseconds. */
@@ -65,8 +67,10 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
 }
 
 function addTokenCommands(program: Command, io: Io, finish: Finish): void {
-  const token = program.command("token").description("create, list and remove API tokens");
-  clientCommand(token, "create").description("create and print an API token that is valid on every node")
+  const token = program.command("token").description("create, change, list and remove API tokens");
+  withRights(clientCommand(token, "create")).description(
+    "create and print an API token that is valid on every node",
+  )
     .argument("<name>", "name of the person or program that uses the token")
     .addOption(
       new Option("--role <role>", "what the token may do; each role includes the roles listed before it")
@@ -76,27 +80,7 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       "--scope <names>",
       "limit the token to these applications or workloads, e.g. shop, 'shop-*' or 'shop,shop-*'",
     )
-    .addOption(
-      collected(
-        "--domain <name>",
-        "with --scope: a domain (with and without www) or wildcard that the token's workloads may serve",
-        String,
-      ),
-    )
-    .addOption(
-      collected(
-        "--port <ports>",
-        "with --scope: host ports that the token's workloads may use besides 80 and 443, e.g. 9000-9099",
-        String,
-      ),
-    )
-    .addOption(
-      collected(
-        "--image <pattern>",
-        "with --scope: images that the token's workloads may run, e.g. 'ghcr.io/shop/*'",
-        String,
-      ),
-    )
+    .option("--allow-overlap", "confirm a scope that overlaps the scope of another token")
     .addOption(
       parsed(
         "--ttl <duration>",
@@ -108,6 +92,25 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (name, options) => {
       const { tokenCreate } = await import("./token.ts");
       finish(await tokenCreate(name, options, io));
+    });
+  withRights(clientCommand(token, "update"))
+    .description(
+      "change what a token may use, and keep its secret; each given list replaces the old one, and '' empties it",
+    )
+    .argument("<name>", "token name")
+    .option("--no-data", "withdraw the right that --data gives")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { tokenUpdate } = await import("./token.ts");
+      finish(await tokenUpdate(name, options, io));
+    });
+  clientCommand(token, "show").description(
+    "show the token in use: its name, its rights and the use of its limits",
+  )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { tokenShow } = await import("./token.ts");
+      finish(await tokenShow(options, io));
     });
   clientCommand(token, "list").description("list the API tokens, without their secrets")
     .addOption(jsonOption())
@@ -131,4 +134,54 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       const { replaceApiKey } = await import("./token.ts");
       finish(await replaceApiKey(options, io));
     });
+}
+
+/** Adds the options that say what a token with a scope may use. */
+function withRights(command: ReturnType<typeof clientCommand>) {
+  const orNone = (parse: (text: string) => number) => (text: string) => text === "none" ? 0 : parse(text);
+  const count = (text: string) => parseInteger(text, 1, MAX_SCOPE_REPLICAS);
+  return command
+    .addOption(
+      collected(
+        "--domain <name>",
+        "with a scope: a domain (with and without www) or wildcard that the token's workloads may serve",
+        String,
+      ),
+    )
+    .addOption(
+      collected(
+        "--port <ports>",
+        "with a scope: host ports that the token's workloads may use besides 80 and 443, e.g. 9000-9099",
+        String,
+      ),
+    )
+    .addOption(
+      collected(
+        "--image <pattern>",
+        "with a scope: images that the token's workloads may run, e.g. 'ghcr.io/shop/*'",
+        String,
+      ),
+    )
+    .option("--data", "with a scope: let the token manage its secrets and backups, and export its volumes")
+    .addOption(
+      parsed(
+        "--cpus <count>",
+        "with a scope: vCPUs of all its workloads together, or none",
+        orNone(parseMilliCpus),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--memory <MiB>",
+        "with a scope: memory of all its workloads together, e.g. 4g, or none",
+        orNone(parseMemoryMib),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--replicas <count>",
+        "with a scope: number of its replicas and single workloads, or none",
+        orNone(count),
+      ),
+    );
 }

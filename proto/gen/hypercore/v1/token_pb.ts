@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/token.proto.
  */
 export const file_hypercore_v1_token: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMieQoLVG9rZW5MaW1pdHMSEQoEY3B1cxgBIAEoAUgAiAEBEhkKDG1lbW9yeV9ieXRlcxgCIAEoBEgBiAEBEhUKCHJlcGxpY2FzGAMgASgNSAKIAQFCBwoFX2NwdXNCDwoNX21lbW9yeV9ieXRlc0ILCglfcmVwbGljYXMiSQoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwiwAEKEkNyZWF0ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBHJvbGUYAiABKAkSDQoFc2NvcGUYAyABKAkSDgoGdHRsX21zGAQgASgEEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMiJAoTQ3JlYXRlVG9rZW5SZXNwb25zZRINCgV0b2tlbhgBIAEoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIhUKE1JlbW92ZVRva2VuUmVzcG9uc2UiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLOAgoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJJCgRMaXN0Eh8uaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXNwb25zZRJNCgZSZW1vdmUSIC5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVzcG9uc2USVQoKUmVwbGFjZUtleRIiLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMieQoLVG9rZW5MaW1pdHMSEQoEY3B1cxgBIAEoAUgAiAEBEhkKDG1lbW9yeV9ieXRlcxgCIAEoBEgBiAEBEhUKCHJlcGxpY2FzGAMgASgNSAKIAQFCBwoFX2NwdXNCDwoNX21lbW9yeV9ieXRlc0ILCglfcmVwbGljYXMiZgoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwSGwoTbGltaXRlZF9zZWNyZXRfaGFzaBgDIAEoDCLYAQoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQSDwoHZG9tYWlucxgKIAMoCRINCgVwb3J0cxgLIAMoCRIOCgZpbWFnZXMYDCADKAkSFAoMbWFuYWdlc19kYXRhGA0gASgIEikKBmxpbWl0cxgOIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIWCg5hbGxvd3Nfb3ZlcmxhcBgPIAEoCCI/ChNDcmVhdGVUb2tlblJlc3BvbnNlEg0KBXRva2VuGAEgASgJEhkKEXVuY29uZmlybWVkX25vZGVzGAIgAygJIr4CChJVcGRhdGVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCRI4Cgdkb21haW5zGAogASgLMicuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdC5WYWx1ZXMSNgoFcG9ydHMYCyABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxI3CgZpbWFnZXMYDCABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxIZCgxtYW5hZ2VzX2RhdGEYDSABKAhIAIgBARIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMaGAoGVmFsdWVzEg4KBnZhbHVlcxgBIAMoCUIPCg1fbWFuYWdlc19kYXRhIlcKE1VwZGF0ZVRva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SGQoRdW5jb25maXJtZWRfbm9kZXMYAiADKAkiEgoQU2hvd1Rva2VuUmVxdWVzdCKOAQoRU2hvd1Rva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SJwoEdXNlZBgCIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIpCgZsaW1pdHMYAyABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMiEwoRTGlzdFRva2Vuc1JlcXVlc3QiPAoSTGlzdFRva2Vuc1Jlc3BvbnNlEiYKBnRva2VucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcGlUb2tlbiIiChJSZW1vdmVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCSIwChNSZW1vdmVUb2tlblJlc3BvbnNlEhkKEXVuY29uZmlybWVkX25vZGVzGAEgAygJIhYKFFJlcGxhY2VBcGlLZXlSZXF1ZXN0IiQKFVJlcGxhY2VBcGlLZXlSZXNwb25zZRILCgNwaW4YASABKAky5gMKDFRva2VuU2VydmljZRJNCgZDcmVhdGUSIC5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZVRva2VuUmVzcG9uc2USTQoGVXBkYXRlEiAuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdBohLmh5cGVyY29yZS52MS5VcGRhdGVUb2tlblJlc3BvbnNlEkcKBFNob3cSHi5oeXBlcmNvcmUudjEuU2hvd1Rva2VuUmVxdWVzdBofLmh5cGVyY29yZS52MS5TaG93VG9rZW5SZXNwb25zZRJJCgRMaXN0Eh8uaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXNwb25zZRJNCgZSZW1vdmUSIC5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVzcG9uc2USVQoKUmVwbGFjZUtleRIiLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.ApiToken
@@ -153,6 +153,14 @@ export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
    * @generated from field: bytes secret_hash = 2;
    */
   secretHash: Uint8Array;
+
+  /**
+   * Replaces secret_hash if the token has limits. A node of 0.5.0, which would ignore the limits, then
+   * rejects the token.
+   *
+   * @generated from field: bytes limited_secret_hash = 3;
+   */
+  limitedSecretHash: Uint8Array;
 };
 
 /**
@@ -216,6 +224,13 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
    * @generated from field: hypercore.v1.TokenLimits limits = 14;
    */
   limits?: TokenLimits | undefined;
+
+  /**
+   * Confirms a scope that overlaps another token's scope without being equal to it.
+   *
+   * @generated from field: bool allows_overlap = 15;
+   */
+  allowsOverlap: boolean;
 };
 
 /**
@@ -236,6 +251,14 @@ export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & 
    * @generated from field: string token = 1;
    */
   token: string;
+
+  /**
+   * Names of the nodes that seem to be up, but did not confirm the change. They learn of it when they are
+   * reachable again, as do the nodes that are down.
+   *
+   * @generated from field: repeated string unconfirmed_nodes = 2;
+   */
+  unconfirmedNodes: string[];
 };
 
 /**
@@ -244,6 +267,141 @@ export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & 
  */
 export const CreateTokenResponseSchema: GenMessage<CreateTokenResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_token, 4);
+
+/**
+ * Each field that is absent leaves the token's value unchanged, also within `limits`.
+ *
+ * @generated from message hypercore.v1.UpdateTokenRequest
+ */
+export type UpdateTokenRequest = Message<"hypercore.v1.UpdateTokenRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: hypercore.v1.UpdateTokenRequest.Values domains = 10;
+   */
+  domains?: UpdateTokenRequest_Values | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.UpdateTokenRequest.Values ports = 11;
+   */
+  ports?: UpdateTokenRequest_Values | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.UpdateTokenRequest.Values images = 12;
+   */
+  images?: UpdateTokenRequest_Values | undefined;
+
+  /**
+   * @generated from field: optional bool manages_data = 13;
+   */
+  managesData?: boolean | undefined;
+
+  /**
+   * A limit of zero removes that limit.
+   *
+   * @generated from field: hypercore.v1.TokenLimits limits = 14;
+   */
+  limits?: TokenLimits | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.UpdateTokenRequest.
+ * Use `create(UpdateTokenRequestSchema)` to create a new message.
+ */
+export const UpdateTokenRequestSchema: GenMessage<UpdateTokenRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 5);
+
+/**
+ * A list that replaces the token's list.
+ *
+ * @generated from message hypercore.v1.UpdateTokenRequest.Values
+ */
+export type UpdateTokenRequest_Values = Message<"hypercore.v1.UpdateTokenRequest.Values"> & {
+  /**
+   * @generated from field: repeated string values = 1;
+   */
+  values: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.UpdateTokenRequest.Values.
+ * Use `create(UpdateTokenRequest_ValuesSchema)` to create a new message.
+ */
+export const UpdateTokenRequest_ValuesSchema: GenMessage<UpdateTokenRequest_Values> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 5, 0);
+
+/**
+ * @generated from message hypercore.v1.UpdateTokenResponse
+ */
+export type UpdateTokenResponse = Message<"hypercore.v1.UpdateTokenResponse"> & {
+  /**
+   * @generated from field: hypercore.v1.ApiToken token = 1;
+   */
+  token?: ApiToken | undefined;
+
+  /**
+   * As in CreateTokenResponse.
+   *
+   * @generated from field: repeated string unconfirmed_nodes = 2;
+   */
+  unconfirmedNodes: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.UpdateTokenResponse.
+ * Use `create(UpdateTokenResponseSchema)` to create a new message.
+ */
+export const UpdateTokenResponseSchema: GenMessage<UpdateTokenResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 6);
+
+/**
+ * @generated from message hypercore.v1.ShowTokenRequest
+ */
+export type ShowTokenRequest = Message<"hypercore.v1.ShowTokenRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ShowTokenRequest.
+ * Use `create(ShowTokenRequestSchema)` to create a new message.
+ */
+export const ShowTokenRequestSchema: GenMessage<ShowTokenRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 7);
+
+/**
+ * @generated from message hypercore.v1.ShowTokenResponse
+ */
+export type ShowTokenResponse = Message<"hypercore.v1.ShowTokenResponse"> & {
+  /**
+   * The token in a node's data directory has the name "local".
+   *
+   * @generated from field: hypercore.v1.ApiToken token = 1;
+   */
+  token?: ApiToken | undefined;
+
+  /**
+   * What counts towards the limits in the token's scope. Absent if the token has no scope.
+   *
+   * @generated from field: hypercore.v1.TokenLimits used = 2;
+   */
+  used?: TokenLimits | undefined;
+
+  /**
+   * The lowest limits among all tokens with the same scope, which are those in force.
+   *
+   * @generated from field: hypercore.v1.TokenLimits limits = 3;
+   */
+  limits?: TokenLimits | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ShowTokenResponse.
+ * Use `create(ShowTokenResponseSchema)` to create a new message.
+ */
+export const ShowTokenResponseSchema: GenMessage<ShowTokenResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 8);
 
 /**
  * @generated from message hypercore.v1.ListTokensRequest
@@ -256,7 +414,7 @@ export type ListTokensRequest = Message<"hypercore.v1.ListTokensRequest"> & {
  * Use `create(ListTokensRequestSchema)` to create a new message.
  */
 export const ListTokensRequestSchema: GenMessage<ListTokensRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 5);
+  messageDesc(file_hypercore_v1_token, 9);
 
 /**
  * @generated from message hypercore.v1.ListTokensResponse
@@ -273,7 +431,7 @@ export type ListTokensResponse = Message<"hypercore.v1.ListTokensResponse"> & {
  * Use `create(ListTokensResponseSchema)` to create a new message.
  */
 export const ListTokensResponseSchema: GenMessage<ListTokensResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 6);
+  messageDesc(file_hypercore_v1_token, 10);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenRequest
@@ -290,12 +448,18 @@ export type RemoveTokenRequest = Message<"hypercore.v1.RemoveTokenRequest"> & {
  * Use `create(RemoveTokenRequestSchema)` to create a new message.
  */
 export const RemoveTokenRequestSchema: GenMessage<RemoveTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 7);
+  messageDesc(file_hypercore_v1_token, 11);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenResponse
  */
 export type RemoveTokenResponse = Message<"hypercore.v1.RemoveTokenResponse"> & {
+  /**
+   * As in CreateTokenResponse.
+   *
+   * @generated from field: repeated string unconfirmed_nodes = 1;
+   */
+  unconfirmedNodes: string[];
 };
 
 /**
@@ -303,7 +467,7 @@ export type RemoveTokenResponse = Message<"hypercore.v1.RemoveTokenResponse"> & 
  * Use `create(RemoveTokenResponseSchema)` to create a new message.
  */
 export const RemoveTokenResponseSchema: GenMessage<RemoveTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 8);
+  messageDesc(file_hypercore_v1_token, 12);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyRequest
@@ -316,7 +480,7 @@ export type ReplaceApiKeyRequest = Message<"hypercore.v1.ReplaceApiKeyRequest"> 
  * Use `create(ReplaceApiKeyRequestSchema)` to create a new message.
  */
 export const ReplaceApiKeyRequestSchema: GenMessage<ReplaceApiKeyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 9);
+  messageDesc(file_hypercore_v1_token, 13);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyResponse
@@ -335,7 +499,7 @@ export type ReplaceApiKeyResponse = Message<"hypercore.v1.ReplaceApiKeyResponse"
  * Use `create(ReplaceApiKeyResponseSchema)` to create a new message.
  */
 export const ReplaceApiKeyResponseSchema: GenMessage<ReplaceApiKeyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 10);
+  messageDesc(file_hypercore_v1_token, 14);
 
 /**
  * API tokens of persons and programs, valid on every node of the cluster.
@@ -344,12 +508,34 @@ export const ReplaceApiKeyResponseSchema: GenMessage<ReplaceApiKeyResponse> = /*
  */
 export const TokenService: GenService<{
   /**
+   * Creates a token. It works on every reachable node once the call has returned.
+   *
    * @generated from rpc hypercore.v1.TokenService.Create
    */
   create: {
     methodKind: "unary";
     input: typeof CreateTokenRequestSchema;
     output: typeof CreateTokenResponseSchema;
+  },
+  /**
+   * Changes what a token with a scope may use, and keeps its secret.
+   *
+   * @generated from rpc hypercore.v1.TokenService.Update
+   */
+  update: {
+    methodKind: "unary";
+    input: typeof UpdateTokenRequestSchema;
+    output: typeof UpdateTokenResponseSchema;
+  },
+  /**
+   * Returns the caller's own token, and how much of its limits is in use.
+   *
+   * @generated from rpc hypercore.v1.TokenService.Show
+   */
+  show: {
+    methodKind: "unary";
+    input: typeof ShowTokenRequestSchema;
+    output: typeof ShowTokenResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.TokenService.List

@@ -1,0 +1,121 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { SettingsPeerService } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
+import type { TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
+import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import { membersBelow } from "../../cluster/state/core/upgrades.ts";
+import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
+import { askNodes } from "../../rpc/ask_nodes.ts";
+import { clientName, principalOf } from "../../rpc/principal.ts";
+import type { ScopeLimits } from "../../scheduling/placement/scope_limits.ts";
+import type { ApiKey } from "../tls/own_certificate.ts";
+import type { ApiTokens } from "./api_tokens.ts";
+import { hasLimits } from "./token_rules.ts";
+
+/** How long another node has to fetch a changed token, in milliseconds. */
+const DELIVERY_MS = 5_000;
+/** The feature level from which a node enforces the limits of tokens. */
+const SCOPE_LIMITS_LEVEL = 2;
+
+export interface TokenServiceOptions {
+  tokens: ApiTokens;
+  key: Pick<ApiKey, "pin" | "replace">;
+  cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "locks" | "signal">;
+  limits: Pick<ScopeLimits, "used">;
+}
+
+/** Returns the service that manages API tokens. */
+export function tokenService(
+  { tokens, key, cluster, limits }: TokenServiceOptions,
+): ServiceImpl<typeof TokenService> {
+  return {
+    async create(request, context) {
+      const { name } = request;
+      requireLimitsKnown(request.limits, { cluster, action: `create token "${name.slice(0, 64)}"` });
+      const createdBy = clientName(context) ?? "";
+      const given = { ...request, ttlMs: Number(request.ttlMs), createdBy, pin: await key.pin() };
+      const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.create(given));
+      return { token, unconfirmedNodes };
+    },
+    async update(request) {
+      const { name } = request;
+      const action = `update token "${name.slice(0, 64)}"`;
+      requireLimitsKnown(request.limits, { cluster, action });
+      if (!cluster.core.hasMajority) {
+        const reason = "this node reaches no majority of the cluster, and could bring back a token that " +
+          "the others have removed; use another node, or remove the token and create a new one";
+        throw new RuntimeError("unavailable", `Cannot ${action}: ${reason}`);
+      }
+      const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.update(request));
+      return { token, unconfirmedNodes };
+    },
+    show(_request, context) {
+      const { name, role, scope } = principalOf(context)!;
+      const token = tokens.find(name) ?? { name, role };
+      if (scope === undefined) return { token };
+      const { milliCpus, memoryBytes, replicas } = limits.used(scope);
+      const used = { cpus: milliCpus / 1000, memoryBytes: BigInt(memoryBytes), replicas };
+      return { token, used, limits: tokens.limitsOf(scope) };
+    },
+    list: () => ({ tokens: tokens.list() }),
+    async remove({ name }) {
+      const [, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.remove(name));
+      return { unconfirmedNodes };
+    },
+    async replaceKey() {
+      await key.replace();
+      return { pin: await key.pin() };
+    },
+  };
+}
+
+/**
+ * Runs a change of a token while no other node changes one, and has all live nodes fetch the result. Returns
+ * the result of `change`, and the names of the live nodes that did not confirm.
+ */
+async function changeEverywhere<T>(
+  name: string,
+  { core, records, recordSync, network, locks, signal }: TokenServiceOptions["cluster"],
+  change: () => Promise<T>,
+): Promise<[result: T, unconfirmedNodes: string[]]> {
+  const lock = await takeWithin(() => locks.take("api-tokens", name.slice(0, 64)), {
+    timeoutMs: EXPIRY_WAIT_MS,
+    signal,
+  });
+  if (lock.kind === "held") {
+    const reason = `the token "${lock.holder}" is being changed at the same time; try again`;
+    throw new RuntimeError("unavailable", `Cannot change token "${name.slice(0, 64)}": ${reason}`);
+  }
+  let writer: string | undefined;
+  try {
+    await (lock.changedOn ? recordSync.catchUpAll(lock.changedOn) : recordSync.catchUpIfBehind());
+    const result = await change();
+    const key = TOKEN_PREFIX + name;
+    const { version } = records.table.get(key)!;
+    writer = version.writer;
+    const missing = await askNodes(core, {
+      isWanted: ({ isSelf }) => !isSelf,
+      ask: async ({ id }) =>
+        void await network.client(SettingsPeerService, id)
+          .apply({ key, counter: BigInt(version.counter), writer }, { signal, timeoutMs: DELIVERY_MS }),
+      signal,
+    });
+    return [result, Object.keys(missing).sort()];
+  } finally {
+    await lock.release(writer);
+  }
+}
+
+/** Throws `precondition` if a request sets a limit that a member would not enforce. */
+function requireLimitsKnown(
+  limits: TokenLimits | undefined,
+  { cluster, action }: Pick<TokenServiceOptions, "cluster"> & { action: string },
+): void {
+  const outdated = membersBelow(cluster.core, SCOPE_LIMITS_LEVEL).map(({ name }) => name).sort();
+  if (!hasLimits(limits) || outdated.length === 0) return;
+  const reason = `limits need a newer release of Hypercore on every node; first upgrade ${
+    outdated.join(", ")
+  }`;
+  throw new RuntimeError("precondition", `Cannot ${action}: ${reason}`);
+}
