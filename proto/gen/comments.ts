@@ -1773,7 +1773,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.SettingsService": "Settings that apply to all nodes of the cluster. Implemented in agent/operations/settings/.",
   "hypercore.v1.SettingsService.Set": "Replaces or removes a setting, and waits until the reachable nodes have applied that. Setting \"acme\" accepts the terms of that\ncertificate authority.",
   "hypercore.v1.SettingsPeerService": "Lets a member push a changed setting to the other members.",
-  "hypercore.v1.SettingsPeerService.Apply": "Makes the called node fetch a changed cluster setting from the calling node. Returns once the setting is\napplied.",
+  "hypercore.v1.SettingsPeerService.Apply": "Makes the called node fetch a changed cluster setting or API token from the calling node. Returns once the\nchange is in force.",
   "hypercore.v1.Setting.name": "The name of the agent's flag: \"acme\", \"acme-email\", \"acme-eab\", \"cluster-base-url\", \"hsts\", \"registry-mirror\" or \"trusted-proxy\".",
   "hypercore.v1.Setting.values": "The setting's values; empty if it is not set. For \"acme-eab\", only the key id is shown.",
   "hypercore.v1.Setting.suspended": "Whether the setting has no effect, because it is quarantined (a revoked node wrote it) or cannot be read.",

@@ -231,8 +231,8 @@ export const SettingsService: GenService<{
  */
 export const SettingsPeerService: GenService<{
   /**
-   * Makes the called node fetch a changed cluster setting from the calling node. Returns once the setting is
-   * applied.
+   * Makes the called node fetch a changed cluster setting or API token from the calling node. Returns once the
+   * change is in force.
    *
    * @generated from rpc hypercore.v1.SettingsPeerService.Apply
    */
