@@ -3,7 +3,7 @@ import { DOCKER_SOCKET, entryFor } from "../../runtime/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import { ownerByName } from "../../runtime/volumes/names.ts";
+import { ownerOfResource } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
@@ -14,9 +14,10 @@ import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
 import { jobName, owningApplication } from "../spec/replica_name.ts";
-import { isWorkloadName, parseImage } from "../spec/mod.ts";
+import { parseImage } from "../spec/mod.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
+import { hasScopeSyntax, scopeCovers } from "../spec/scope_names.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
 const LIKE_ID = /^[0-9a-f]+$/;
@@ -105,17 +106,17 @@ class TokenScope implements Scope {
   }
 
   owns(name: string): boolean {
-    return this.covers(ownerOf(name)) && !this.#isNeighbors(name);
+    return this.covers(ownerOfResource(name)) && !this.#isNeighbors(name);
   }
 
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
     if (this.owns(name)) {
-      for (const application of [ownerOf(name), ...this.#namesakeUsers(name)]) {
+      for (const application of [ownerOfResource(name), ...this.#namesakeUsers(name)]) {
         this.requireChangeable(application, { action: RESOURCE_ACTIONS[kind], name });
       }
       return;
     }
-    const rule = this.covers(ownerOf(name))
+    const rule = this.covers(ownerOfResource(name))
       ? `a ${kind} of an application outside the scope cannot be used; choose another name`
       : `a ${kind} ${this.#rule}, in the part before any "_" or "."`;
     throw denied(RESOURCE_ACTIONS[kind], name, rule);
@@ -151,9 +152,7 @@ class TokenScope implements Scope {
   }
 
   covers(name = ""): boolean {
-    return this.#patterns.some((each) =>
-      each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : name === each
-    );
+    return scopeCovers(this.name, name);
   }
 
   coversWorkload(name: string): boolean {
@@ -187,7 +186,7 @@ class TokenScope implements Scope {
     const { apps } = this.#view;
     const words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
     return words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
-      apps.names.has(application) && application.startsWith(ownerOf(name)) &&
+      apps.names.has(application) && application.startsWith(ownerOfResource(name)) &&
       apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
     );
   }
@@ -198,14 +197,6 @@ class TokenScope implements Scope {
     );
     return `must ${forms.join(", or ")}`;
   }
-}
-
-/**
- * Returns the application that a volume belongs to by name, like {@linkcode ownerByName}. Ignores the
- * timestamp that is appended when a volume is set aside, so `shop-TIME` still belongs to `shop`.
- */
-function ownerOf(name: string): string {
-  return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));
 }
 
 function resourcesOf(template: VmSpawnRequest): string[] {
@@ -240,8 +231,7 @@ export const MAX_GRANTS = 64;
  * `NAME-*`, separated by commas.
  */
 export function isScope(text: string): boolean {
-  const patterns = text.split(",");
-  return patterns.length <= MAX_GRANTS && patterns.every((each) => isWorkloadName(each.replace(/-\*$/, "")));
+  return text.split(",").length <= MAX_GRANTS && hasScopeSyntax(text);
 }
 
 /** Validates the grants of a new token, and returns them normalized. Throws an Error with the reason. */

@@ -11,7 +11,7 @@
  * - backup_files/ reads individual files from backups.
  * - trial/ starts a test container for `install` and `check`.
  * - settings/ stores the settings that apply to all nodes.
- * - purge/ deletes an application with all its data.
+ * - purge/ deletes an application or a scope with all its data.
  * - grants/ withdraws the grants of applications.
  */
 
@@ -45,6 +45,7 @@ import type { Offsite } from "./offsite/offsite.ts";
 import { openPurge } from "./purge/mod.ts";
 import { openRemoval } from "./removal/mod.ts";
 import { Settings } from "./settings/mod.ts";
+import { NameOwners } from "../trust/usage/owners.ts";
 
 export interface OperationsOptions
   extends Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">, Pick<OwnNetworkOptions, "networks"> {
@@ -212,6 +213,13 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     schedules: desired.schedules,
     secrets: new SecretRecords(records),
     deleteOffsite: deleteApplication,
+    owners: new NameOwners(records),
+    records,
+    offsite,
+    imageRecords,
+    images,
+    engine,
+    log,
     grants,
   }));
   const { storage, scheduling } = options;

@@ -39,6 +39,8 @@ export interface Recorded {
 export interface MethodRule<Response = Message> extends AccessRule {
   /** Returns the part of a unary response that a client with a scope may see. */
   filter?(response: Response, scope: Scope): Response;
+  /** Set if a client with a scope needs the right to its scope's secrets, backups and exports (`--data`). */
+  needsDataRight?: true;
   /**
    * Set for a call that succeeds even if the node cannot reach a majority of the cluster. The client then
    * gets a warning, because a conflicting change on the other side of the partition could later override this
@@ -69,6 +71,9 @@ export interface MethodRule<Response = Message> extends AccessRule {
 
 /** Access rule for a read-only call that every token without a scope may make. */
 export const READ: AccessRule = { role: "read" };
+
+/** Addition to a rule that lets a token with `--data` make the call for an object in its scope. */
+export const OWN_DATA = { scope: "request", needsDataRight: true } as const;
 
 /**
  * Returns the access rule for a call that needs `role`, and is recorded in the audit log with these request

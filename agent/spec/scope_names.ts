@@ -1,5 +1,12 @@
 /** The text of a token's scope: patterns of the form `NAME` or `NAME-*`, separated by commas. */
 
+import { isWorkloadName } from "./mod.ts";
+
+/** Reports whether a text consists of valid patterns. */
+export function hasScopeSyntax(text: string): boolean {
+  return text.split(",").every((each) => isWorkloadName(each.replace(/-\*$/, "")));
+}
+
 /** Reports whether a scope includes the name of an application or workload. */
 export function scopeCovers(scope: string, name: string): boolean {
   return scope.split(",").some((each) =>

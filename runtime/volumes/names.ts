@@ -24,6 +24,14 @@ export function ownerByName(name: string): string {
   return name.split(/[_.]/)[0];
 }
 
+/**
+ * Like {@linkcode ownerByName}, but ignores the timestamp that is appended when a volume is set aside, so
+ * `shop-TIME` still belongs to `shop`.
+ */
+export function ownerOfResource(name: string): string {
+  return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));
+}
+
 /** Reports whether the name of a volume, network or secret begins with an application's name and `_` or `.`. */
 export function isNamedAfter(application: string, name: string): boolean {
   return name.startsWith(`${application}_`) || name.startsWith(`${application}.`);

@@ -83,9 +83,10 @@ const OPERATE = words(`
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 
-/** Calls with which a token with a scope sends the folders and builds of its applications. */
+/** Calls with which a token with a scope manages the folders and builds of its applications. */
 const OF_DEPLOYS = words(`
-  ImageService/FindBlobs ImageService/Load VolumeService/Import VolumeService/List VolumeService/ListOperations
+  ImageService/FindBlobs ImageService/ListImages ImageService/Load ImageService/RemoveImage
+  VolumeService/Import VolumeService/List VolumeService/ListOperations
 `);
 
 /** Fields of a spawn request that weaken the containment of a workload, with the error for a token with a scope. */

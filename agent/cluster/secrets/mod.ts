@@ -6,18 +6,28 @@
 
 import { fromBinary } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import { RegistryCredentialsSchema, SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
+import {
+  ListSecretsRequestSchema,
+  RegistryCredentialsSchema,
+  RemoveSecretRequestSchema,
+  SecretService,
+  SetSecretRequestSchema,
+} from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { Credentials } from "../../../runtime/image/auth.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordStore } from "../records/records.ts";
-import { changes, clientApi, READ } from "../../rpc/access.ts";
+import { changes, clientApi, OWN_DATA, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { RegistryLogins } from "./registry_logins.ts";
 import { SecretRecords } from "./secret_records.ts";
+import { scopeOf } from "../../rpc/principal.ts";
+import { rules, type Scope } from "../../rpc/scope.ts";
 
 /** Maximum number of workloads, services and schedules that an error lists as users of a secret. */
 const MAX_NAMED_USERS = 8;
+/** Maximum number of secrets in a scope. At the limit, its tokens get `resource_exhausted` for a new name. */
+export const MAX_SCOPE_SECRETS = 128;
 
 export interface SecretsOptions {
   records: RecordStore;
@@ -36,12 +46,10 @@ export function openSecrets(
     registryLogins,
     clientApis: [clientApi(SecretService, {
       methods: secretService(new SecretRecords(records), { registryLogins, checkLogin, users }),
-      // Tokens that are restricted to some applications may not call these methods, because they could see or
-      // change the secrets of other workloads.
       access: {
-        set: { ...changes("operate", "name"), isOverridable: true, stores: "store the secret" },
-        list: READ,
-        remove: { ...changes("operate", "name"), isOverridable: true },
+        set: { ...changes("operate", "name"), ...OWN_DATA, isOverridable: true, stores: "store the secret" },
+        list: { ...READ, ...OWN_DATA, scope: "any" },
+        remove: { ...changes("operate", "name"), ...OWN_DATA, isOverridable: true },
         login: {
           ...changes("operate", "registry", "username"),
           isOverridable: true,
@@ -49,6 +57,11 @@ export function openSecrets(
         },
         logout: { ...changes("operate", "registry"), isOverridable: true },
       },
+      fields: [
+        rules(SetSecretRequestSchema, { name: ownSecret, value: "free" }),
+        rules(ListSecretsRequestSchema, {}),
+        rules(RemoveSecretRequestSchema, { name: ownSecret }),
+      ],
     })],
     recordKinds: {
       secret: ({ name }) => ({ remedy: commandLine`hypercore secret set ${name}` }),
@@ -63,6 +76,10 @@ export function openSecrets(
   };
 }
 
+function ownSecret({ name }: { name: string }, scope: Scope): void {
+  scope.requireResource("secret", name);
+}
+
 /** Returns the API service for secrets and registry credentials. No response contains a secret value or password. */
 function secretService(
   secrets: SecretRecords,
@@ -70,33 +87,46 @@ function secretService(
     registryLogins: RegistryLogins;
   },
 ): ServiceImpl<typeof SecretService> {
+  const listFor = (scope?: Scope) => secrets.list().filter(({ name }) => scope?.owns(name) ?? true);
+  const visible = (users: string[], scope?: Scope) =>
+    users.filter((user) => scope?.coversWorkload(user) ?? true);
   return {
-    async set({ name, value }) {
+    async set({ name, value }, context) {
+      const scope = scopeOf(context);
+      const own = scope === undefined ? [] : listFor(scope);
+      if (own.length >= MAX_SCOPE_SECRETS && !own.some((each) => each.name === name)) {
+        const reason = `the scope "${
+          scope!.name
+        }" has ${MAX_SCOPE_SECRETS} secrets already; remove unused ones`;
+        throw new RuntimeError("exhausted", `Cannot set secret "${name.slice(0, 64)}": ${reason}`);
+      }
       await secrets.set(name, value);
       return {};
     },
-    list() {
+    list(_request, context) {
+      const scope = scopeOf(context);
       const users = usersOf();
       return {
-        secrets: secrets.list().map(({ name, changedAtMs }) => ({
+        secrets: listFor(scope).map(({ name, changedAtMs }) => ({
           name,
           changedAtMs: BigInt(changedAtMs),
-          usedBy: users.get(name) ?? [],
+          usedBy: visible(users.get(name) ?? [], scope),
         })),
-        registries: registryLogins.list().map((login) => ({
+        registries: (scope === undefined ? registryLogins.list() : []).map((login) => ({
           ...login,
           changedAtMs: BigInt(login.changedAtMs),
         })),
       };
     },
-    async remove({ name }) {
-      const users = usersOf().get(name) ?? [];
-      if (users.length > 0) {
+    async remove({ name }, context) {
+      const all = usersOf().get(name) ?? [];
+      if (all.length > 0) {
+        const users = visible(all, scopeOf(context));
         const more = users.length > MAX_NAMED_USERS ? ` and ${users.length - MAX_NAMED_USERS} more` : "";
         throw new RuntimeError(
           "precondition",
           `Cannot remove secret "${name}": it is used by ${
-            users.slice(0, MAX_NAMED_USERS).join(", ")
+            users.slice(0, MAX_NAMED_USERS).join(", ") || "a workload outside this token's scope"
           }${more}`,
         );
       }

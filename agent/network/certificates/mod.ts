@@ -10,6 +10,7 @@ import {
   CertificateOrderService,
   CertificateService,
   GetHttpsOfferRequestSchema,
+  ListCertificatesRequestSchema,
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -23,8 +24,8 @@ import type { Proxy } from "../../proxy/types.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi, type PeerApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
-import { CLIENT, hasRole } from "../../rpc/principal.ts";
-import { rules } from "../../rpc/scope.ts";
+import { CLIENT, hasRole, scopeOf } from "../../rpc/principal.ts";
+import { rules, type Scope } from "../../rpc/scope.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
 import { AcmeClient } from "./acme/acme_client.ts";
 import { CertificateOrders } from "./certificate_orders.ts";
@@ -35,6 +36,8 @@ import { DomainRoutes, siblingsOf } from "./domain_routes.ts";
 import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
+import { publishedDomains } from "../../spec/domain.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 
 export interface CertificatesOptions {
   config: AgentConfig;
@@ -61,7 +64,7 @@ export class Certificates implements Feature {
   readonly clientApis = [clientApi(CertificateService, {
     // All nodes return the same list of certificates. It contains no private keys.
     methods: {
-      list: () => ({ domains: this.statuses() }),
+      list: (_request, context) => ({ domains: this.#statusesFor(scopeOf(context)) }),
       renew: ({ name }) => this.#renew(name.toLowerCase()).then(() => ({})),
       replaceKey: () => this.#replaceKey(),
       getOffer: ({ domains }, { values }) => {
@@ -75,13 +78,15 @@ export class Certificates implements Feature {
       },
     },
     access: {
-      // Tokens with a scope may not make this call, because it lists the domains of all workloads.
-      list: READ,
+      list: { ...READ, scope: "any" },
       renew: changes("operate", "name"),
       replaceKey: changes("admin"),
       getOffer: { role: "read", scope: "any" },
     },
-    fields: [rules(GetHttpsOfferRequestSchema, { domains: "free" })],
+    fields: [
+      rules(GetHttpsOfferRequestSchema, { domains: "free" }),
+      rules(ListCertificatesRequestSchema, {}),
+    ],
   })];
   readonly peerApis: readonly PeerApi[];
   readonly recordKinds: RecordKinds = {
@@ -228,6 +233,17 @@ export class Certificates implements Feature {
       const problem = `${status.issuer ? "not renewed" : "no HTTPS"}: ${reason}`;
       return { ...status, problem, nextAttemptMs: 0n, renewsAtMs: 0n };
     });
+  }
+
+  /** Returns the statuses that a client may see. With a scope, these are the domains of the scope's workloads. */
+  #statusesFor(scope: Scope | undefined): DomainStatus[] {
+    if (scope === undefined) return this.statuses();
+    const requests = this.#options.cluster.core.list().flatMap(({ workload }) =>
+      workload.sourceRequest ?? []
+    );
+    const own = requests.filter((request) => scope.covers(owningApplication(request) ?? request.name));
+    const domains = new Set(own.flatMap((request) => publishedDomains(request)));
+    return this.statuses().filter(({ name }) => domains.has(name!));
   }
 
   /** Reports whether a live node orders certificates. */

@@ -22,11 +22,12 @@ import { KEY_CHANGE_REFUSAL } from "../../cluster/members/gossip_keys.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/members/join_address.ts";
 import { joinTokenText } from "../../cluster/members/join_token.ts";
 import type { Moves } from "../../scheduling/moves/mod.ts";
-import { clientName } from "../../rpc/principal.ts";
+import { clientName, scopeOf } from "../../rpc/principal.ts";
 import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation, Revoked } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { ScopedEvents } from "../../cluster/state/scoped_events.ts";
 
 /**
  * Maximum timeout that a client may set for a Serf query, in milliseconds. A request beyond the limit gets
@@ -74,6 +75,7 @@ export interface AdminServiceOptions {
 /** Returns the service for cluster administration: members, events, queries, gossip keys, cordon, drain and move. */
 export function adminService(options: AdminServiceOptions): ServiceImpl<typeof ClusterAdminService> {
   const { membership, core, moves, events, enrolled, revocation } = options;
+  const scopedEvents = new ScopedEvents(events);
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
@@ -175,7 +177,10 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       moves.drain(node, { minUptimeMs, signal: context.signal, by: clientName(context) }),
     move: ({ id, to, minUptimeMs }, context) =>
       moves.explicitMove(id, { to, minUptimeMs, signal: context.signal, by: clientName(context) }),
-    watchCluster: (_request, { signal }) => events.watch(signal),
+    watchCluster(_request, context) {
+      const scope = scopeOf(context);
+      return scope === undefined ? events.watch(context.signal) : scopedEvents.watch(scope, context.signal);
+    },
   };
 }
 

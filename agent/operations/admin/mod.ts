@@ -6,7 +6,11 @@
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import { ClusterAdminService, MoveRequestSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import {
+  ClusterAdminService,
+  MoveRequestSchema,
+  WatchClusterRequestSchema,
+} from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { InfoRequestSchema, NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
@@ -150,9 +154,12 @@ function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
       cordon: changes("admin", "node", "cordoned"),
       drain: changes("admin", "node"),
       move: { ...changes("operate", "id", "to"), scope: "request" },
-      watchCluster: READ,
+      watchCluster: { ...READ, scope: "any" },
     },
-    fields: [rules(MoveRequestSchema, { id: ownWorkload, ...all("free", "to minUptimeMs") })],
+    fields: [
+      rules(MoveRequestSchema, { id: ownWorkload, ...all("free", "to minUptimeMs") }),
+      rules(WatchClusterRequestSchema, {}),
+    ],
   });
 }
 

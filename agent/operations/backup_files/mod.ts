@@ -12,15 +12,16 @@ import {
   BackupFileSchema,
   BackupFileService,
   type BackupFilesRequest,
+  BackupFilesRequestSchema,
 } from "../../../proto/gen/hypercore/v1/backup_files_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import { type AccessRule, clientApi } from "../../rpc/access.ts";
+import { clientApi, OWN_DATA } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { principalOf, slotHolder } from "../../rpc/principal.ts";
+import { principalOf, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import type { Restorer } from "../../storage/backups/restorer.ts";
@@ -30,7 +31,9 @@ import { MAX_ARCHIVES } from "../../storage/volumes/volume_service.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import { checkPath } from "./path_access.ts";
 import { listFiles, openArchive, type SnapshotFile } from "./snapshot_files.ts";
-import { findVolumePath, type Sources } from "./volume_path.ts";
+import { findVolumePath } from "./volume_path.ts";
+import { all, rules, type Scope } from "../../rpc/scope.ts";
+import { ownVolumeOrId } from "../../storage/volumes/volume_scope.ts";
 
 /** Number of files in one message of a listing. */
 const FILES_PER_MESSAGE = 500;
@@ -48,22 +51,31 @@ export interface BackupFilesOptions {
 /** Serves the files of backups to clients. */
 export function serveBackupFiles(options: BackupFilesOptions): Feature {
   // File names are workload data too, so the role `read` may not list them.
-  const rule: AccessRule = { role: "operate", recorded: { fields: ["source", "path"], isSession: true } };
+  const recorded = { fields: ["source", "path"], isSession: true } as const;
+  const rule = { role: "operate", recorded, ...OWN_DATA, scope: "any" } as const;
+  // The methods check `source` against the scope, once they know which volume it means.
+  const fields = [rules(BackupFilesRequestSchema, all("free", "source path atMs offsite name"))];
   const methods = backupFileService(options);
-  return { clientApis: [clientApi(BackupFileService, { methods, access: { list: rule, read: rule } })] };
+  return {
+    clientApis: [clientApi(BackupFileService, { methods, access: { list: rule, read: rule }, fields })],
+  };
 }
 
 function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof BackupFileService> {
   const { view, volumeRecords, backupRecords } = options;
   const slots = new Slots("readers of backups", MAX_ARCHIVES);
-  const sources: Sources = {
-    findWorkload: (name) => view.find(name).workload,
-    isVolume: (name) => backupRecords.hasKey(name) || volumeRecords.registers(name).length > 0,
+  const locate = (request: BackupFilesRequest, scope: Scope | undefined) => {
+    const found = findVolumePath(request, {
+      findWorkload: (name) => view.find(scope?.workload(name) ?? name).workload,
+      isVolume: (name) => backupRecords.hasKey(name) || volumeRecords.registers(name).length > 0,
+    });
+    if (scope !== undefined) ownVolumeOrId(volumeRecords)(found, scope);
+    return found;
   };
   return {
     async *list(request, context) {
       using _slot = slots.take(slotHolder(context));
-      const { volume, path } = findVolumePath(request, sources);
+      const { volume, path } = locate(request, scopeOf(context));
       const { signal } = context;
       const snapshot = await selectBackup({ volume, request, signal }, options);
       checkPath({ volume: snapshot.volume, path, isRecursive: false }, {
@@ -83,7 +95,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
     },
     async *read(request, context) {
       using _slot = slots.take(slotHolder(context));
-      const { volume, path, innerMounts } = findVolumePath(request, sources);
+      const { volume, path, innerMounts } = locate(request, scopeOf(context));
       const { signal } = context;
       if (innerMounts.length > 0) {
         const reason = `${

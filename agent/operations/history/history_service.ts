@@ -3,6 +3,7 @@ import {
   HistoryService,
   ListEventsRequestSchema,
   ListIncidentsRequestSchema,
+  type StoredEvent,
   type StoredIncident,
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -15,6 +16,7 @@ import { isOfPredecessor } from "./core/observation.ts";
 import { clusterEvent, eventsOf, incidentsOf, withoutReason } from "./core/past_events.ts";
 import { describeAll } from "./core/sentences.ts";
 import type { HistoryStore } from "./history_store.ts";
+import type { NameOwners } from "../../trust/usage/owners.ts";
 
 /**
  * Maximum number of incidents in a response. If there are more, the first ones are returned and the response
@@ -32,12 +34,13 @@ const DEFAULT_INCIDENTS = 10, DEFAULT_EVENTS = 1_000;
 
 type Store = Pick<HistoryStore, "coverage" | "events" | "incidents">;
 type Apps = Pick<AppStore, "idsOf">;
+type Sources = { apps: Apps; owners: Pick<NameOwners, "ownedSinceMs"> };
 
 /** Serves this node's history to clients. */
-export function historyApi(store: Store, apps: Apps): ClientApi {
+export function historyApi(store: Store, sources: Sources): ClientApi {
   const rule = { role: "read", scope: "any" } as const;
   return clientApi(HistoryService, {
-    methods: historyService(store, apps),
+    methods: historyService(store, sources),
     access: { listIncidents: rule, listEvents: rule },
     fields: [
       rules(ListIncidentsRequestSchema, all("free", "name limit")),
@@ -46,11 +49,11 @@ export function historyApi(store: Store, apps: Apps): ClientApi {
   });
 }
 
-function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistoryService> {
+function historyService(store: Store, { apps, owners }: Sources): ServiceImpl<typeof HistoryService> {
   return {
     listIncidents({ name, limit }, context) {
       const nowMs = Date.now();
-      const visible = within(store.incidents(), scopeOf(context));
+      const visible = within(store.incidents(), { scope: scopeOf(context), owners });
       const found = describeAll(
         current(name === "" ? visible : incidentsOf(visible, name), { apps, nowMs }),
         nowMs,
@@ -77,7 +80,7 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
       const scope = scopeOf(context);
       const visible = within(
         await store.events((atMs) => atMs >= fromMs && atMs <= toMs),
-        scope,
+        { scope, owners },
       );
       const found = names.length === 0 ? visible : eventsOf(visible, { names, incidents: store.incidents() });
       const events = found.slice(-Math.min(limit || DEFAULT_EVENTS, MAX_LISTED_EVENTS))
@@ -104,6 +107,15 @@ function current(
   });
 }
 
-function within<T extends { name: string }>(entries: T[], scope: Scope | undefined): T[] {
-  return scope === undefined ? entries : entries.filter(({ name }) => scope.covers(name.split("/")[0]));
+/** Returns the entries about a scope's names, without those of a former owner of the name. */
+function within<T extends StoredEvent | StoredIncident>(
+  entries: T[],
+  { scope, owners }: { scope?: Scope } & Pick<Sources, "owners">,
+): T[] {
+  if (scope === undefined) return entries;
+  return entries.filter((entry: StoredEvent | StoredIncident) => {
+    const [name] = entry.name.split("/");
+    return scope.covers(name) &&
+      ("atMs" in entry ? entry.atMs : entry.startedAtMs) > owners.ownedSinceMs(name);
+  });
 }

@@ -17,6 +17,7 @@ import { HistoryClock } from "./history_clock.ts";
 import { historyApi } from "./history_service.ts";
 import { HistoryStore } from "./history_store.ts";
 import { Recorder, TICK_MS } from "./recorder.ts";
+import { NameOwners } from "../../trust/usage/owners.ts";
 
 export interface HistoryOptions {
   cluster: ClusterSubsystem;
@@ -74,7 +75,7 @@ export function openHistory(
   const stopListening = events.listen((event) => recorder.event(event));
   watcher.listen((application) => recorder.changed(application));
   return {
-    clientApis: [historyApi(store, apps)],
+    clientApis: [historyApi(store, { apps, owners: new NameOwners(cluster.records) })],
     peerApis: [peerApi(HistoryPeerService, { methods: historyForPeers(store, started.promise) })],
     async start() {
       const lastRun = await store.load();

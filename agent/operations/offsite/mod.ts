@@ -10,6 +10,7 @@ import {
   OffsiteNodeService,
   OffsiteService,
   OffsiteSettingsSchema,
+  RestoreOffsiteRequestSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
@@ -21,7 +22,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import { changes, clientApi, OWN_DATA, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -36,6 +37,8 @@ import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
 import { Recovery } from "./recovery.ts";
 import { allUnprotectedPaths } from "../../scheduling/apps/backups/unprotected_paths.ts";
 import { Uploader } from "./uploader.ts";
+import { rules } from "../../rpc/scope.ts";
+import { ownNewName, ownVolumeOrId } from "../../storage/volumes/volume_scope.ts";
 
 /** Name of the directory for offsite backups, in the data directory. */
 const OFFSITE_DIR = "offsite";
@@ -175,8 +178,15 @@ export function openOffsite(
         recover: changes("admin"),
         status: READ,
         backUp: changes("operate"),
-        restore: changes("operate", "volume", "newName"),
+        restore: { ...changes("operate", "volume", "newName"), ...OWN_DATA },
       },
+      fields: [
+        rules(RestoreOffsiteRequestSchema, {
+          volume: ownVolumeOrId(volumeRecords),
+          newName: ownNewName,
+          atMs: "free",
+        }),
+      ],
     })],
     peerApis: [
       peerApi(OffsiteNodeService, { methods: offsiteNodeService({ coordinator, uploader, recordSync }) }),

@@ -1,7 +1,8 @@
 /**
  * The cluster's part of `hypercore remove --purge`, which deletes everything in an application's inventory.
  * Before this part runs, the CLI removes the deployment and does the steps that need root on a node: it
- * releases managed directories, and deletes old directories and leftovers in Docker.
+ * releases managed directories, and deletes old directories and leftovers in Docker. scope_purge.ts
+ * deletes everything in a token scope.
  */
 
 import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
@@ -9,11 +10,22 @@ import { clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import { fetchCurrentRecords } from "./current_records.ts";
-import { Purge, type PurgeOptions } from "./purge.ts";
+import { Purge } from "./purge.ts";
+import { deleteNodeRemains, type NodeRemainsOptions } from "./node_remains.ts";
+import { ScopePurge, type ScopePurgeOptions } from "./scope_purge.ts";
+import { UnfinishedPurges } from "./unfinished_purges.ts";
 
 /** Opens the service that deletes the data of applications. */
-export function openPurge(options: PurgeOptions): Feature {
+export function openPurge(options: ScopePurgeOptions & NodeRemainsOptions): Feature {
+  let deleting = Promise.resolve();
+  const stopListening = new UnfinishedPurges(options.records).listen((pattern, atMs) => {
+    deleting = deleting.then(() => deleteNodeRemains({ pattern, atMs }, options));
+  });
   return {
+    async [Symbol.asyncDispose]() {
+      stopListening();
+      await deleting;
+    },
     clientApis: [clientApi(PurgeService, {
       methods: {
         async prepare({ application }, { signal }) {
@@ -27,10 +39,12 @@ export function openPurge(options: PurgeOptions): Feature {
             client: principalOf(context),
             signal: context.signal,
           }).run(),
+        purgeScope: (request, context) => new ScopePurge(request.scope, { ...options, context }).run(request),
       },
       access: {
         prepare: { role: "admin" },
         purge: { role: "admin", recorded: { fields: ["application", "offsite"] }, freesSpace: true },
+        purgeScope: { role: "admin", recorded: { fields: ["scope", "dryRun"] }, freesSpace: true },
       },
     })],
   };

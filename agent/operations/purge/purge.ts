@@ -27,6 +27,7 @@ import type { Registers } from "../../storage/volumes/registers.ts";
 import type { ApplicationGrants } from "../grants/application_grants.ts";
 import type { DeleteApplication } from "../offsite/deletion.ts";
 import { fetchCurrentRecords, type RecordSources } from "./current_records.ts";
+import type { NameOwners } from "../../trust/usage/owners.ts";
 
 /**
  * How long a volume's node may take to learn that the last workload using the volume is gone, in
@@ -49,6 +50,7 @@ export interface PurgeOptions extends RecordSources {
   secrets: Pick<SecretRecords, "remove">;
   deleteOffsite: DeleteApplication;
   grants: Pick<ApplicationGrants, "withdrawAll">;
+  owners: Pick<NameOwners, "end">;
 }
 
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
@@ -138,12 +140,7 @@ export class Purge {
       volumes.every((each) => each.name !== volume || agreed.includes(each));
     if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);
     await this.#rememberOwner(volumes.filter(isPurgeable), { hasOffsiteTarget });
-    for (const volume of agreed) {
-      await this.#attempt(async () => {
-        await this.#deleteData(volume);
-        await this.#deleteBackups(volume);
-      });
-    }
+    for (const volume of agreed) await this.#attempt(() => deleteVolume(volume, this.#options));
   }
 
   /**
@@ -168,27 +165,6 @@ export class Purge {
       claims: { ...claims, declaredVolumeIds: extended(claims.declaredVolumeIds) },
       purgedVolumeIds: hasOffsiteTarget ? extended(purgedVolumeIds) : purgedVolumeIds,
     });
-  }
-
-  async #deleteData({ id, name, createdAtMs, node }: InventoryVolume): Promise<void> {
-    const { apps, recordSync, nodeId, by, signal } = this.#options;
-    if (node === undefined) return;
-    const primary = { id, name, createdAtMs, restoredAtMs: 0, nodeId: node.id, nodeName: node.name };
-    await retry(() => apps.calls.removeVolume(primary, { by }), {
-      isRetryable: (error) => error instanceof RuntimeError && error.code === "precondition",
-      giveUpAfterMs: RELEASE_MS,
-      pause: () => sleep(RETRY_MS, signal),
-    });
-    if (node.id !== nodeId) await recordSync.catchUpAll(node.id);
-  }
-
-  async #deleteBackups(volume: InventoryVolume): Promise<void> {
-    const { backupRecords, repositories, registers } = this.#options;
-    if (!backupRecords.hasKey(volume.id) || volume.backupNodes.some(({ isReachable }) => !isReachable)) {
-      return;
-    }
-    await repositories.removeAll(volume);
-    await registers.publish(volume.id);
   }
 
   async #deleteSecrets({ secrets, unrecordedApplications }: Inventory): Promise<void> {
@@ -257,6 +233,7 @@ export class Purge {
     if (!hasHome) await registers.records.homes.assign(application, undefined);
     await folders.forget(application);
     await store.forgetRemoved(application);
+    await this.#options.owners.end(application);
   }
 
   /** Runs one deletion. If it fails, records the problem so that the other deletions can continue. */
@@ -268,6 +245,24 @@ export class Purge {
       this.#problems.push(reasonOf(error));
     }
   }
+}
+
+/** Deletes a volume, and its backups unless a node that stores them is down. */
+export async function deleteVolume(volume: InventoryVolume, options: PurgeOptions & Call): Promise<void> {
+  const { apps, recordSync, backupRecords, repositories, registers, nodeId, by, signal } = options;
+  const { id, name, createdAtMs, node, backupNodes } = volume;
+  if (node !== undefined) {
+    const primary = { id, name, createdAtMs, restoredAtMs: 0, nodeId: node.id, nodeName: node.name };
+    await retry(() => apps.calls.removeVolume(primary, { by }), {
+      isRetryable: (error) => error instanceof RuntimeError && error.code === "precondition",
+      giveUpAfterMs: RELEASE_MS,
+      pause: () => sleep(RETRY_MS, signal),
+    });
+    if (node.id !== nodeId) await recordSync.catchUpAll(node.id);
+  }
+  if (!backupRecords.hasKey(id) || backupNodes.some(({ isReachable }) => !isReachable)) return;
+  await repositories.removeAll(volume);
+  await registers.publish(id);
 }
 
 /**

@@ -9,9 +9,11 @@
 
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
+  AcknowledgeAppRequestSchema,
   ApplicationSchema,
   AppService,
   AwaitCopiesRequestSchema,
+  BackupAppRequestSchema,
   ConfirmRemovalRequestSchema,
   ContentSchema,
   DependencySchema,
@@ -19,11 +21,13 @@ import {
   GetFoldersRequestSchema,
   GetProtectionRequestSchema,
   GetTranslatedRoutesRequestSchema,
+  ListAppBackupsRequestSchema,
   ListAppsRequestSchema,
   ListBuildsRequestSchema,
   MergeSchema,
   RemoveAppRequestSchema,
   RestartAppRequestSchema,
+  RestoreAppRequestSchema,
   RollbackRequestSchema,
   RunServiceRequestSchema,
   ScaleRequestSchema,
@@ -58,7 +62,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placement } from "../placement/mod.ts";
 import { checkReplacement } from "../placement/replacement_check.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import { changes, type ClientApi, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import { changes, type ClientApi, clientApi, OWN_DATA, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { onBehalfOf } from "../../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
@@ -152,6 +156,8 @@ export interface Apps extends Feature {
   homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
   storedCopies: StoredCopies;
+  /** Removes a deployment, as `AppService.Remove` does. */
+  remove: ServiceImpl<typeof AppService>["remove"];
 }
 
 /** Starts this node's application controller, and opens the API service for applications. */
@@ -434,6 +440,7 @@ export function openApps(options: AppsOptions): Apps {
     homes,
     imageUpdates,
     storedCopies,
+    remove: service.remove,
     clientApis: [appApi(service)],
     peerApis: [
       peerApi(FilledFileService, { methods: { inspect: (file) => inspectOwnFile(file, manager) } }),
@@ -475,11 +482,11 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       run: { ...CHANGE, recorded: { fields: ["application"] } },
       update: { ...CHANGE, recorded: { fields: ["id", "imageRef"], isSession: true } },
       remove: { ...CHANGE, freesSpace: true },
-      backup: changes("operate", "application"),
-      listBackups: READ,
+      backup: { ...changes("operate", "application"), ...OWN_DATA },
+      listBackups: { ...READ, ...OWN_DATA },
       pull: { ...changes("operate", "application", "imageRef"), stores: "pull the image" },
-      restore: changes("operate", "application"),
-      acknowledge: changes("operate", "application"),
+      restore: { ...changes("operate", "application"), ...OWN_DATA },
+      acknowledge: { ...changes("operate", "application"), ...OWN_DATA },
       list: {
         role: "read",
         scope: "request",
@@ -548,6 +555,13 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         application: ownApplication,
         ...all("free", "services reruns areDependencies"),
       }),
+      rules(BackupAppRequestSchema, { application: ownApplication }),
+      rules(ListAppBackupsRequestSchema, { application: ownApplication, offsite: "free" }),
+      rules(RestoreAppRequestSchema, {
+        application: ownApplication,
+        ...all("free", "atMs offsite acceptsUnknownImages"),
+      }),
+      rules(AcknowledgeAppRequestSchema, { application: ownApplication }),
       rules(ListBuildsRequestSchema, { application: ownApplication }),
       rules(
         MergeSchema,

@@ -69,6 +69,7 @@ import { clusterStats, localStats } from "./stats_service.ts";
 import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_service.ts";
 import { withListing } from "../../spec/labels.ts";
+import { ScopedEvents } from "../../cluster/state/scoped_events.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
@@ -174,6 +175,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   );
   const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
   const forwarded = clusterWorkloads(workloads, {
+    events: new ScopedEvents(options.cluster.events),
     view,
     logs,
     core,
@@ -310,7 +312,9 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
         removedMs: "refused",
         ...all("free", "follow tail after sinceMs untilMs timestamps"),
       }),
-      rules(WatchEventsRequestSchema, { id: ownWorkload }),
+      rules(WatchEventsRequestSchema, {
+        id: (request, scope) => void (request.id && ownWorkload(request, scope)),
+      }),
       ...EXEC_FIELDS,
       rules(ExecSyncRequestSchema, {
         id: ownWorkload,

@@ -22,7 +22,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { redactSpec } from "../../spec/redaction.ts";
 import type { Placer } from "../placement/placer.ts";
 import { withFirst } from "../../rpc/first_message.ts";
-import { clientName, forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
+import { clientName, forwarded, principalOf, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
 import { parseArgs, parseEnv } from "../../spec/container_options.ts";
@@ -36,6 +36,7 @@ import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
 import { formatPosition, restsAfter } from "./log_position.ts";
 import { withListing } from "../../spec/labels.ts";
+import type { ScopedEvents } from "../../cluster/state/scoped_events.ts";
 
 /** Maximum number of concurrent exec and attach sessions. Further ones get `resource_exhausted`. */
 export const MAX_SESSIONS = 128;
@@ -300,6 +301,7 @@ export interface ClusterWorkloadsOptions {
   placer: Pick<Placer, "spawn">;
   states: Pick<StateFetcher, "catchUp">;
   scheduleStates: Pick<ScheduleStates, "find">;
+  events: Pick<ScopedEvents, "watch">;
 }
 
 type Workloads = ServiceImpl<typeof WorkloadService>;
@@ -307,7 +309,7 @@ type Workloads = ServiceImpl<typeof WorkloadService>;
 /** Returns the workload service of the whole cluster, which forwards each call to the workload's node. */
 export function clusterWorkloads(
   local: LocalWorkloads,
-  { view, logs, core, network, placer, scheduleStates, states }: ClusterWorkloadsOptions,
+  { view, logs, core, network, placer, scheduleStates, states, events }: ClusterWorkloadsOptions,
 ): Workloads {
   const remote = (nodeId: string) => network.client(WorkloadService, nodeId);
   return {
@@ -384,6 +386,13 @@ export function clusterWorkloads(
       });
     },
     async *watchEvents(request, context) {
+      const scope = scopeOf(context);
+      if (request.id === "" && scope !== undefined) {
+        for await (const { event } of events.watch(scope, context.signal)) {
+          if (event?.case === "workload") yield event.value;
+        }
+        return;
+      }
       const { id, nodeId } = request.id === "" ? { id: "", nodeId: undefined } : view.locate(request.id);
       if (nodeId === undefined) yield* local.watchEvents({ ...request, id }, context);
       else yield* remote(nodeId).watchEvents({ ...request, id }, forwarded(context));

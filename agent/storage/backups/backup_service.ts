@@ -1,5 +1,10 @@
 import type { ServiceImpl } from "@connectrpc/connect";
-import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import {
+  BackupService,
+  CreateBackupRequestSchema,
+  RemoveBackupsRequestSchema,
+  RestoreBackupRequestSchema,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -12,6 +17,8 @@ import type { BackupRecords } from "./backup_records.ts";
 import type { Backups } from "./backups.ts";
 import type { Restorer } from "./restorer.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
+import { type FieldRules, rules } from "../../rpc/scope.ts";
+import { ownNewName, ownVolumeOrId } from "../volumes/volume_scope.ts";
 
 export interface LocalBackupsOptions {
   nodeName: string;
@@ -92,6 +99,16 @@ export function clusterBackups(
       return local.removeAll(request, context);
     },
   };
+}
+
+/** Returns the rules that keep a token with a scope to the backups of its own volumes. */
+export function backupFields(volumeRecords: Pick<VolumeRecords, "get">): FieldRules {
+  const volume = ownVolumeOrId(volumeRecords);
+  return [
+    rules(CreateBackupRequestSchema, { volume, node: "free" }),
+    rules(RestoreBackupRequestSchema, { volume, newName: ownNewName, atMs: "free", node: "free" }),
+    rules(RemoveBackupsRequestSchema, { volume }),
+  ];
 }
 
 function refusal(code: "not-found" | "precondition", volume: string, reason: string): RuntimeError {

@@ -16,7 +16,7 @@ import type { AgentConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import { changes, clientApi, peerApi } from "../../rpc/access.ts";
+import { changes, clientApi, OWN_DATA, peerApi } from "../../rpc/access.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -25,7 +25,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { BackupCustody } from "./backup_custody.ts";
 import type { BackupRecords } from "./backup_records.ts";
-import { clusterBackups, localBackups } from "./backup_service.ts";
+import { backupFields, clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
 import type { BackupNode } from "./consistent_backup.ts";
 import { InPlaceRestores, type RestoreMessages } from "./in_place_restores.ts";
@@ -218,10 +218,11 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     clientApis: [clientApi(BackupService, {
       methods: clusterBackups({ local, nodeId, volumeRecords, view, network }),
       access: {
-        create: changes("operate", "volume", "node"),
-        restore: changes("operate", "volume", "newName", "node"),
-        removeAll: { ...changes("operate", "volume"), freesSpace: true },
+        create: { ...changes("operate", "volume", "node"), ...OWN_DATA },
+        restore: { ...changes("operate", "volume", "newName", "node"), ...OWN_DATA },
+        removeAll: { ...changes("operate", "volume"), ...OWN_DATA, freesSpace: true },
       },
+      fields: backupFields(volumeRecords),
     })],
     peerApis: [
       peerApi(BackupService, {

@@ -26,7 +26,7 @@ export function imageService(
   images: ClientImages,
   { store, scoped, audit }: {
     store: Pick<Images, "variant" | "save">;
-    scoped: Pick<ScopedImages, "load" | "findBlobs">;
+    scoped: Pick<ScopedImages, "load" | "findBlobs" | "list">;
     audit: Pick<Audit, "record">;
   },
 ): ServiceImpl<typeof ImageService> {
@@ -100,11 +100,17 @@ export function imageService(
       const options = { name: parseImage(name), signal: context.signal };
       for await (const data of store.save!(manifestDigest, options)) yield { data };
     },
-    async listImages(_request, { signal }) {
-      return { images: (await images.list(signal)).map(imageMessage) };
+    async listImages(_request, context) {
+      const scope = scopeOf(context);
+      const listed = await (scope ? scoped.list(scope, context.signal) : images.list(context.signal));
+      return {
+        images: listed.map((each) =>
+          "nodeId" in each ? { name: each.name, digest: each.digest } : imageMessage(each)
+        ),
+      };
     },
-    async removeImage({ imageRef }, { signal }) {
-      await images.remove(parseImage(imageRef), signal);
+    async removeImage({ imageRef }, context) {
+      await images.remove(parseImage(imageRef), context.signal, scopeOf(context));
       return {};
     },
   };

@@ -10,7 +10,9 @@ import {
   FindImageBlobsRequestSchema,
   ImageRecordSchema,
   ImageService,
+  ListImagesRequestSchema,
   LoadImageRequestSchema,
+  RemoveImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -30,7 +32,7 @@ import { imageKeyOf, type ImageRecords } from "./image_records.ts";
 import { imageService } from "./image_service.ts";
 import type { Images } from "./images.ts";
 import { MemberImages } from "./member_images.ts";
-import { requireBuiltImage, ScopedImages } from "./scoped_images.ts";
+import { requireBuiltImage, requireOwnBuild, ScopedImages } from "./scoped_images.ts";
 import { SharedImages } from "./shared_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
@@ -127,14 +129,16 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
         findBlobs: { role: "operate", scope: "any" },
         resolveVariant: changes("admin", "imageRef"),
         save: changes("admin", "name", "manifestDigest"),
-        listImages: READ,
-        removeImage: { ...changes("operate", "imageRef"), freesSpace: true },
+        listImages: { ...READ, scope: "any" },
+        removeImage: { ...changes("operate", "imageRef"), scope: "request", freesSpace: true },
       },
       fields: [
         rules(LoadImageRequestSchema, {
           name: ({ name }, scope) => void (name && requireBuiltImage(name, scope)),
           data: "free",
         }),
+        rules(ListImagesRequestSchema, {}),
+        rules(RemoveImageRequestSchema, { imageRef: requireOwnBuild }),
         rules(FindImageBlobsRequestSchema, { digests: "free" }),
       ],
     })],

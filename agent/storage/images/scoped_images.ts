@@ -1,6 +1,6 @@
 /**
- * Image operations for tokens with a scope, which may only load the images that they have built for their own
- * applications. See docs/explanations/security.md.
+ * Image operations for tokens with a scope, which may only load, list and remove the builds of their
+ * own applications. See docs/explanations/security.md.
  *
  * @module
  */
@@ -11,9 +11,11 @@ import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { denied, exampleName, type Scope } from "../../rpc/scope.ts";
 import { builtImage, ownerOfImage } from "./built_images.ts";
-import { type ImageRecords, MAX_LOADED_IMAGES } from "./image_records.ts";
+import { type ImageRecords, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
+import type { Image } from "../../../runtime/image/mod.ts";
+import { parseImage } from "../../spec/mod.ts";
 
 /**
  * Maximum number of names of built images within one token scope (the applications that a token is restricted
@@ -27,7 +29,7 @@ const CHECK_MS = 100;
 type ImageScope = Pick<Scope, "name" | "covers">;
 
 export interface ScopedImagesOptions {
-  shared: Pick<SharedImages, "load">;
+  shared: Pick<SharedImages, "load" | "list">;
   images: Pick<Images, "layersOf">;
   imageRecords: Pick<ImageRecords, "list">;
   engine: Pick<ContainerEngine, "diskLevels">;
@@ -92,6 +94,15 @@ export class ScopedImages {
     }
   }
 
+  /** Returns the builds of the scope's applications. Of a build on another node, only the name and digest are known. */
+  async list(scope: ImageScope, signal: AbortSignal): Promise<(Image | NamedImage)[]> {
+    const local = await this.#options.shared.list(signal);
+    return this.#options.imageRecords.list().filter(({ name }) => ownNames([{ name }], scope).length > 0)
+      .map((built) =>
+        local.find(({ name, digest }) => name === built.name && digest === built.digest) ?? built
+      );
+  }
+
   async #ownLayers(scope: ImageScope, signal: AbortSignal): Promise<ReadonlyMap<string, string>> {
     const names = ownNames(this.#options.imageRecords.list(), scope);
     return await this.#options.images.layersOf?.(names, signal) ?? new Map();
@@ -110,7 +121,7 @@ export class ScopedImages {
       : `the cluster has ${MAX_LOADED_IMAGES} loaded images already`;
     throw new RuntimeError(
       "exhausted",
-      `Cannot load image "${name}": ${reason}; delete it with "hypercore image remove" and a token without a scope`,
+      `Cannot load image "${name}": ${reason}; delete unused ones with "hypercore image remove"`,
     );
   }
 
@@ -141,6 +152,15 @@ export function requireBuiltImage(text: string, scope: ImageScope): string {
     text,
     `only the builds of its applications can be loaded, as ${builtImage(exampleName(scope), "SERVICE")}`,
   );
+}
+
+/** Rule for a field `imageRef`, which must name a build of an application in the scope. */
+export function requireOwnBuild({ imageRef }: { imageRef: string }, scope: Scope): void {
+  const application = ownerOfImage(parseReference(parseImage(imageRef))) ?? "";
+  if (!scope.covers(application)) {
+    throw denied("remove image", imageRef, "only the builds of its applications can be removed");
+  }
+  scope.requireChangeable(application, { action: "remove image", name: imageRef });
 }
 
 function ownNames(images: readonly { name: string }[], scope: ImageScope): string[] {

@@ -3,6 +3,7 @@ import { type Image, isDigest } from "../../../runtime/image/mod.ts";
 import { MAX_ASKED_BLOBS } from "./blob_service.ts";
 import type { ImageRecords, LoadedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
+import type { Scope } from "../../rpc/scope.ts";
 
 /** Maximum number of workloads to list in the error message for an image in use. */
 const MAX_USERS_SHOWN = 16;
@@ -87,22 +88,29 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
    * this node does not have the image.
    *
    * Throws `precondition` if the image was loaded on this node and is used by workloads, because other nodes could no longer pull
-   * it.
+   * it. A client with a scope does not choose nodes, so for it every node acts like the one that loaded the image.
    */
-  async remove(reference: string, signal?: AbortSignal): Promise<void> {
+  async remove(
+    reference: string,
+    signal?: AbortSignal,
+    scope?: Pick<Scope, "coversWorkload">,
+  ): Promise<void> {
     const { images, imageRecords, node, usersOf } = this.#options;
     const loaded = imageRecords.get(reference);
-    const users = loaded?.nodeId === node.id ? usersOf(loaded.digest) : [];
+    const isOrigin = loaded !== undefined && (loaded.nodeId === node.id || scope !== undefined);
+    const users = isOrigin ? usersOf(loaded.digest) : [];
     if (users.length > 0) {
-      const names = users.slice(0, MAX_USERS_SHOWN).join(", ");
+      const names = users.filter((user) => scope?.coversWorkload(user) ?? true).slice(0, MAX_USERS_SHOWN)
+        .join(", ");
+      const origin = scope === undefined ? "was loaded here from an archive, and " : "";
       throw new RuntimeError(
         "precondition",
-        `Cannot remove image "${reference}": it was loaded here from an archive, and is used by ${names}`,
+        `Cannot remove image "${reference}": it ${origin}is used by ${names || "another workload"}`,
       );
     }
     try {
       await images.remove(reference, signal);
-      if (loaded?.nodeId !== node.id) return;
+      if (!isOrigin) return;
     } catch (error) {
       if (loaded === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") throw error;
     }

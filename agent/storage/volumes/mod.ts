@@ -15,7 +15,7 @@ import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { RecordFile } from "../../cluster/records/record_file.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import { type AccessRule, changes, clientApi, OWN_DATA, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
 import type { DirectoryCopiesOptions } from "./directory_copies.ts";
@@ -124,10 +124,10 @@ export function serveVolumes(
           checkRoom: { role: "operate" },
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },
-          remove: changes("operate", "name", "node"),
+          remove: { ...changes("operate", "name", "node"), ...OWN_DATA },
           setAside: { ...changes("operate", "name", "node"), scope: "request" },
-          acknowledge: changes("operate", "name"),
-          export: transfer,
+          acknowledge: { ...changes("operate", "name"), ...OWN_DATA },
+          export: { ...transfer, ...OWN_DATA },
           import: { ...transfer, scope: "request" },
         },
         fields: VOLUME_FIELDS,

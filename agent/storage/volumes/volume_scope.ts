@@ -2,12 +2,14 @@
  * Limits what a token that is restricted to some applications (its scope) can do with volumes. It can list
  * the volumes of those applications, and create them with files. `deploy` needs that for a project's
  * directories, and it is no more than the token's workloads can do. The token can also replace anonymous
- * volumes with empty ones, as `down` does.
+ * volumes with empty ones, as `down` does. With `--data`, it can export, remove, back up and restore
+ * its volumes.
  *
  * @module
  */
 import * as volume from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { all, denied, exampleName, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
+import type { VolumeRecords } from "./volume_records.ts";
 
 /**
  * Rules for which fields of `VolumeService` requests a token that is restricted to some applications may set.
@@ -28,8 +30,11 @@ export const VOLUME_FIELDS: FieldRules = [
     },
     ...all("free", "node isRenewal"),
   }),
+  rules(volume.ExportVolumeRequestSchema, { name: ownVolume, ...all("free", "node fromSnapshot") }),
+  rules(volume.RemoveVolumeRequestSchema, { name: ownVolume, ...all("free", "node lost") }),
+  rules(volume.AcknowledgeVolumeRequestSchema, { name: ownVolume }),
   rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
-  rules(volume.ImportVolumeStartSchema, { name: ({ name }, scope) => requireOwn(name, scope), node: "free" }),
+  rules(volume.ImportVolumeStartSchema, { name: ownVolume, node: "free" }),
 ];
 
 /**
@@ -55,6 +60,32 @@ export function ownOperations<List extends { operations: volume.VolumeOperation[
 ): List {
   const own = list.operations.filter((each) => scope.owns(each.volume));
   return { ...list, operations: own.map((each) => ({ ...each, workload: "" })) };
+}
+
+/**
+ * Returns the rule for a field `volume` with the name or id of a volume in the scope. The error does not reveal
+ * which name another scope's id has.
+ */
+export function ownVolumeOrId(
+  volumeRecords: Pick<VolumeRecords, "get">,
+): (request: { volume: string }, scope: Scope) => void {
+  return ({ volume }, scope) => {
+    const name = volumeRecords.get(volume)?.name;
+    if (name === undefined) return requireOwn(volume, scope);
+    if (!scope.owns(name)) {
+      throw denied("use volume", volume, "it must belong to an application in the scope");
+    }
+    requireOwn(name, scope);
+  };
+}
+
+/** Rule for the optional name of the volume that a restore creates. */
+export function ownNewName({ newName }: { newName: string }, scope: Scope): void {
+  if (newName !== "") requireOwn(newName, scope);
+}
+
+function ownVolume({ name }: { name: string }, scope: Scope): void {
+  requireOwn(name, scope);
 }
 
 function requireOwn(name: string, scope: Scope): void {

@@ -93,8 +93,9 @@ export async function imageList(options: ImageOptions, io: Io): Promise<number> 
         image.name,
         image.digest.slice(0, 19),
         image.platform,
-        formatBytes(Number(image.sizeBytes)),
-        formatAge(now - Number(image.createdAtMs)),
+        // For a token with a scope, the list includes builds that only other nodes have.
+        image.sizeBytes > 0n ? formatBytes(Number(image.sizeBytes)) : "",
+        image.sizeBytes > 0n ? formatAge(now - Number(image.createdAtMs)) : "",
       ]),
       { width: terminalWidth(io), optional: ["SIZE", "AGE", "DIGEST", "PLATFORM"] },
     ),

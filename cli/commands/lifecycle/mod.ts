@@ -128,10 +128,20 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
         new Option("--offsite", "with --purge: also delete the application's data from the offsite backups"),
       ),
     )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--scope <names>",
+          "with --purge: delete a tenant, that is, this token scope with everything in it",
+        ),
+      ),
+    )
     .addOption(onlyFlag(new Option("-y, --yes", "the same as --force")))
     .action(async (ids, { yes, ...given }) => {
       const options = { ...given, force: given.force ?? yes };
-      const run = options.purge || options.offsite
+      const run = options.scope !== undefined
+        ? (await import("../purge/scope.ts")).purgeScope
+        : options.purge || options.offsite
         ? (await import("../purge/mod.ts")).purge
         : (await import("./rm.ts")).rm;
       finish(await run(ids, options, io));

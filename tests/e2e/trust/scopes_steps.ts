@@ -12,7 +12,8 @@ export const steps: Steps = async (test, trust) => {
     const refusals: [string[], RegExp][] = [
       [["logs", id], /Cannot find workload/],
       [["exec", id, "true"], /Cannot find workload/],
-      [["image", "list"], /"ci" can only use the workloads of "shop"/],
+      [["members"], /"ci" can only use the workloads of "shop"/],
+      [["secret", "list"], /"ci" has no right to secrets/],
       [[...spawn, "shop-billing", "--dry-run"], /the name must be "shop"/],
       [[...spawn, "blog", "--dry-run"], /the name must be "shop"/],
       [[...spawn, "shop", "--dry-run", "--volume", "blog:/data"], /Cannot mount "blog"/],

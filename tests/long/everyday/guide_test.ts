@@ -198,7 +198,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
     ["hypercore rollback site", /"web" goes back to \S+:1\.6 on data that/],
     ["hypercore update site/web --image postgres:17", /images are limited to/],
     ["hypercore spawn ghcr.io/example/site:1.6 --name other", /the name must be "site"/],
-    ["hypercore backup list site", /can only use the workloads of "site"/],
+    ["hypercore backup list site", /has no right to secrets, backups/],
     ["hypercore token create mine --role admin", /needs the role "admin"/],
     ["unset HYPERCORE_TOKEN; hypercore list", /sudo/],
   ];

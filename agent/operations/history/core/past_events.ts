@@ -8,6 +8,7 @@ import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import type { ClusterEventInit } from "../../../cluster/state/cluster_events.ts";
 import { isPartOf } from "../../../spec/replica_name.ts";
 import { isAboutNode, withoutSecrets } from "./observation.ts";
+import { noteWithoutReason } from "../../../cluster/state/scoped_events.ts";
 
 /**
  * Time after an incident during which the events of its node still belong to the incident, in milliseconds. A
@@ -52,12 +53,9 @@ function applicationIn(note: string, isApplication: (name: string) => boolean): 
   return other === undefined ? only : "";
 }
 
-/**
- * Removes the reason from an event's "Cannot …: reason" note. The reason can name other users' workloads,
- * such as the owner of a port.
- */
+/** Returns an event as a token with a scope may see it. See {@linkcode noteWithoutReason}. */
 export function withoutReason(event: StoredEvent): StoredEvent {
-  return event.kind === "note" ? { ...event, what: event.what.replace(/^(Cannot .*?): .*/s, "$1") } : event;
+  return event.kind === "note" ? { ...event, what: noteWithoutReason(event.what) } : event;
 }
 
 /** Converts a stored event back to a cluster event; the reverse of {@linkcode storedEvent}. */

@@ -27,6 +27,7 @@ import { downAdvice, stoppedAdvice } from "./image_advice.ts";
 import { type AppRestorePoint, recordedImages, type RestorePoints, type Source } from "./restore_points.ts";
 import { StoppedServices, type StoppedServicesOptions } from "./stopped_services.ts";
 import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
+import { denied, type Scope } from "../../../rpc/scope.ts";
 
 export interface AppRestoresOptions
   extends
@@ -53,6 +54,7 @@ export interface RestoreRequest extends OnBehalf, Source {
   atMs?: number;
   acceptsUnknownImages?: boolean;
   client?: Principal;
+  scope?: Scope;
 }
 
 /**
@@ -144,8 +146,8 @@ export class AppRestores {
 
   async #plan(run: Run): Promise<RestorePlan> {
     const { store, restorePoints } = this.#options;
-    const { application, action, client } = run;
-    const check = { ...this.#options, application, action };
+    const { application, action, client, scope } = run;
+    const check = { ...this.#options, application, action, scope };
     const record = store.record(application);
     const rollout = store.rollout(application)?.value;
     if (record?.isRemoving) throw refusal(action, "precondition", "it is being removed");
@@ -157,7 +159,14 @@ export class AppRestores {
     requireUsable(record === undefined ? [] : current, check);
     const { restorePoint, earlier } = await this.#choose(run);
     const names = restorePoint.volumes.map(({ name }) => name);
-    for (const name of names) checkVolumeRole(name, { verb: "restore", client });
+    for (const name of names) {
+      checkVolumeRole(name, { verb: "restore", client });
+      // An administrator can have given the application a volume from outside the token's scope.
+      if (scope?.owns(name) === false) {
+        throw denied("restore volume", name, "only the volumes in the scope can be restored");
+      }
+      scope?.requireResource("volume", name);
+    }
     const replaced = restorePoint.volumes.flatMap((source) => this.#primariesFor(source, run));
     requireUsable(replaced, check);
     requireNoSharers(names, check);

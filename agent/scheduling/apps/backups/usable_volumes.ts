@@ -13,6 +13,7 @@ import { AppDirectories, type AppDirectoriesOptions } from "../managed_directori
 import { refusal } from "../check_application.ts";
 import { outdatedProblem } from "../origins/mount_rules.ts";
 import { WAY_OUT } from "./restore_points.ts";
+import type { Scope } from "../../../rpc/scope.ts";
 
 interface Check {
   application: string;
@@ -20,6 +21,7 @@ interface Check {
   store: AppDirectoriesOptions["store"];
   core: Pick<ClusterCore, "unreachable" | "list">;
   registers: Pick<Registers, "records">;
+  scope?: Pick<Scope, "includes">;
 }
 
 /**
@@ -62,7 +64,7 @@ export function requireUsable(
  */
 export function requireNoSharers(
   volumes: readonly string[],
-  { application, action, core, registers }: Check,
+  { application, action, core, registers, scope }: Check,
 ): void {
   const home = registers.records.homes.of(application);
   const directories = (home?.folders ?? []).filter(({ volume }) => volumes.includes(volume));
@@ -78,6 +80,11 @@ export function requireNoSharers(
     );
     const used = directory?.path ?? mounted.at(0);
     if (used === undefined || owner === application) continue;
+    if (scope?.includes(workload.id) === false) {
+      const reason =
+        `a workload outside this token's scope uses ${used} too; ask an administrator to restore it`;
+      throw refusal(action, "precondition", reason);
+    }
     const ways =
       `first run "${commandLine`hypercore stop ${owner}`}", or fetch single files with "hypercore cp --at"`;
     throw refusal(

@@ -5,7 +5,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import type { Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { allLabels } from "../../../spec/labels.ts";
+import { allLabels, reliesOnLabels } from "../../../spec/labels.ts";
 import type { AppStore } from "../app_store.ts";
 
 /** Maximum number of applications that a warning names. */
@@ -47,11 +47,13 @@ export function listingWarnings(
   const hasSocket = () => store.names.values().some((name) => servicesOf(name).some(mountsSocket));
   const unlisted = changed.filter(({ isListed }) => !isListed);
   const warnings: string[] = [];
-  if (unlisted.length > 0 && ((isScoped && unlisted.some(hasLabels)) || hasSocket())) {
+  // A token with a scope must not learn whether another application has the socket.
+  if (unlisted.length > 0 && (isScoped ? unlisted.some(reliesOnLabels) : hasSocket())) {
+    const others = isScoped ? "" : ", or that version 0.4.0 has deployed";
     warnings.push(
       `The Docker socket does not list ${unlisted.map(({ name }) => name).join(", ")}, so a proxy such as ` +
-        "Traefik does not route there. It leaves out services that a scoped token has created or relabeled, or " +
-        'that version 0.4.0 has deployed. To list them, run "hypercore up" with a token without a scope.',
+        `Traefik does not route there. It leaves out services that a scoped token has created or relabeled${others}. ` +
+        'To list them, run "hypercore up" with a token without a scope.',
     );
   }
   if (isScoped || !changed.some(mountsSocket)) return warnings;
@@ -67,10 +69,6 @@ export function listingWarnings(
     );
   }
   return warnings;
-}
-
-function hasLabels(service: Service): boolean {
-  return Object.keys(allLabels(service)).length > 0;
 }
 
 function mountsSocket({ template }: Service): boolean {

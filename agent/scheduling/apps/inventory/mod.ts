@@ -168,6 +168,29 @@ export class AppInventory {
     return this.#volumesAmong(application, this.#options.volumeRecords.registers());
   }
 
+  /** Returns the selected volumes that have data or backups, with their nodes, whichever application owns them. */
+  volumesWhere(isSelected: (volume: Register) => boolean): InventoryVolume[] {
+    const { volumeRecords, backupRecords } = this.#options;
+    return volumeRecords.registers().filter(isSelected)
+      .filter(({ id, holder }) => holder !== "" || backupRecords.hasKey(id))
+      .map((register) => create(InventoryVolumeSchema, this.#placesOf(register)));
+  }
+
+  #placesOf(register: Register) {
+    const { id, name, createdAtMs, holder, holderName } = register;
+    return {
+      id,
+      name,
+      createdAtMs,
+      node: holder === "" ? undefined : this.#node(holder, holderName),
+      mirrorNodes: copiesOf(register).filter(({ nodeId }) => nodeId !== holder)
+        .map(({ nodeId, nodeName }) => this.#node(nodeId, nodeName)),
+      backupNodes: this.#options.backupRecords.places(id).map(({ nodeId, nodeName }) =>
+        this.#node(nodeId, nodeName)
+      ),
+    };
+  }
+
   #volumesAmong(application: string, candidates: Register[]): InventoryVolume[] {
     const { store, appVolumes, backupRecords } = this.#options;
     const claims = claimsOf(application, { store, volumeRecords: { registers: () => candidates } });
@@ -190,18 +213,12 @@ export class AppInventory {
       return claims.declaredVolumeIds.includes(id) && !isOfNamesake;
     };
     const volumes = registers.map((register) => {
-      const { id, name, createdAtMs, holder, holderName } = register;
+      const { id, name, holder } = register;
       const isSetAside = setAsideFrom(name) !== undefined && !usedIds.has(id);
       const owning = isSetAside ? registers.filter((each) => each.name === setAsideFrom(name)) : [];
       return create(InventoryVolumeSchema, {
-        id,
-        name,
-        createdAtMs,
+        ...this.#placesOf(register),
         state: holder === "" ? "deleted" : usedIds.has(id) ? "used" : isSetAside ? "set-aside" : "unused",
-        node: holder === "" ? undefined : this.#node(holder, holderName),
-        mirrorNodes: copiesOf(register).filter(({ nodeId }) => nodeId !== holder)
-          .map(({ nodeId, nodeName }) => this.#node(nodeId, nodeName)),
-        backupNodes: backupRecords.places(id).map(({ nodeId, nodeName }) => this.#node(nodeId, nodeName)),
         isOwned: owning.length > 0 ? owning.some(isOwned) : isOwned(register),
         directory: directories.find(({ volume }) => volume === name)?.path,
         dockerVolume: origins.find(({ volume }) => volume === name)?.dockerVolume,

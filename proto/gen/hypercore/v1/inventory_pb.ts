@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/inventory.proto.
  */
 export const file_hypercore_v1_inventory: GenFile = /*@__PURE__*/
-  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi8QMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCBIfChd1bnJlY29yZGVkX2FwcGxpY2F0aW9ucxgLIAMoCSKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCLMAQoPRG9ja2VyTWlncmF0aW9uEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRINCgVhdF9tcxgDIAEoARIRCglpc19wdXJnZWQYBCABKAgSRAoMbGVmdF92b2x1bWVzGAUgAygLMi4uaHlwZXJjb3JlLnYxLkRvY2tlck1pZ3JhdGlvbi5MZWZ0Vm9sdW1lc0VudHJ5GjIKEExlZnRWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIt0CCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCBITCgtleHRlcm5hbF9pbhgNIAMoCSKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiNAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSLTAQoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkSLwoPY29udmVydGVkX3BhdGhzGAUgAygLMhYuaHlwZXJjb3JlLnYxLkhvc3RQYXRoEjwKD2V4dGVybmFsX3NoYXJlcxgGIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLkV4dGVybmFsU2hhcmUiKgoTR2V0SW52ZW50b3J5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIqChNQcmVwYXJlUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIhYKFFByZXBhcmVQdXJnZVJlc3BvbnNlIogBCgxQdXJnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIPCgdzZWNyZXRzGAMgAygJEhQKDHNjaGVkdWxlX2lkcxgEIAMoCRIPCgdvZmZzaXRlGAUgASgIEhcKD2lzX25vZGVfY2xlYXJlZBgGIAEoCCI7Cg1QdXJnZVJlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJEhgKEHdpdGhkcmF3bl9ncmFudHMYAiADKAkyogEKDFB1cmdlU2VydmljZRJQCgdQcmVwYXJlEiEuaHlwZXJjb3JlLnYxLlByZXBhcmVQdXJnZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuUHJlcGFyZVB1cmdlUmVzcG9uc2USQAoFUHVyZ2USGi5oeXBlcmNvcmUudjEuUHVyZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLlB1cmdlUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
+  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi8QMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCBIfChd1bnJlY29yZGVkX2FwcGxpY2F0aW9ucxgLIAMoCSKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCLMAQoPRG9ja2VyTWlncmF0aW9uEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRINCgVhdF9tcxgDIAEoARIRCglpc19wdXJnZWQYBCABKAgSRAoMbGVmdF92b2x1bWVzGAUgAygLMi4uaHlwZXJjb3JlLnYxLkRvY2tlck1pZ3JhdGlvbi5MZWZ0Vm9sdW1lc0VudHJ5GjIKEExlZnRWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIt0CCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCBITCgtleHRlcm5hbF9pbhgNIAMoCSKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiNAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSLTAQoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkSLwoPY29udmVydGVkX3BhdGhzGAUgAygLMhYuaHlwZXJjb3JlLnYxLkhvc3RQYXRoEjwKD2V4dGVybmFsX3NoYXJlcxgGIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLkV4dGVybmFsU2hhcmUiKgoTR2V0SW52ZW50b3J5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIqChNQcmVwYXJlUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIhYKFFByZXBhcmVQdXJnZVJlc3BvbnNlIogBCgxQdXJnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIPCgdzZWNyZXRzGAMgAygJEhQKDHNjaGVkdWxlX2lkcxgEIAMoCRIPCgdvZmZzaXRlGAUgASgIEhcKD2lzX25vZGVfY2xlYXJlZBgGIAEoCCJDChFQdXJnZVNjb3BlUmVxdWVzdBINCgVzY29wZRgBIAEoCRIPCgdkcnlfcnVuGAIgASgIEg4KBmFncmVlZBgDIAMoCSI2ChJQdXJnZVNjb3BlUmVzcG9uc2USDQoFcGFydHMYASADKAkSEQoJcmVtYWluaW5nGAIgAygJIjsKDVB1cmdlUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkSGAoQd2l0aGRyYXduX2dyYW50cxgCIAMoCTLzAQoMUHVyZ2VTZXJ2aWNlElAKB1ByZXBhcmUSIS5oeXBlcmNvcmUudjEuUHJlcGFyZVB1cmdlUmVxdWVzdBoiLmh5cGVyY29yZS52MS5QcmVwYXJlUHVyZ2VSZXNwb25zZRJACgVQdXJnZRIaLmh5cGVyY29yZS52MS5QdXJnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuUHVyZ2VSZXNwb25zZRJPCgpQdXJnZVNjb3BlEh8uaHlwZXJjb3JlLnYxLlB1cmdlU2NvcGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlB1cmdlU2NvcGVSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
 
 /**
  * Everything that an application owns, according to the called node's records.
@@ -605,6 +605,65 @@ export const PurgeRequestSchema: GenMessage<PurgeRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_inventory, 13);
 
 /**
+ * @generated from message hypercore.v1.PurgeScopeRequest
+ */
+export type PurgeScopeRequest = Message<"hypercore.v1.PurgeScopeRequest"> & {
+  /**
+   * The scope of the tenant's tokens, such as "acme,acme-*".
+   *
+   * @generated from field: string scope = 1;
+   */
+  scope: string;
+
+  /**
+   * Only lists what would be deleted.
+   *
+   * @generated from field: bool dry_run = 2;
+   */
+  dryRun: boolean;
+
+  /**
+   * The `parts` of a dry run. If set, the call deletes nothing if the scope has more parts by now.
+   *
+   * @generated from field: repeated string agreed = 3;
+   */
+  agreed: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.PurgeScopeRequest.
+ * Use `create(PurgeScopeRequestSchema)` to create a new message.
+ */
+export const PurgeScopeRequestSchema: GenMessage<PurgeScopeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 14);
+
+/**
+ * @generated from message hypercore.v1.PurgeScopeResponse
+ */
+export type PurgeScopeResponse = Message<"hypercore.v1.PurgeScopeResponse"> & {
+  /**
+   * What the call deletes, such as "secret acme_key".
+   *
+   * @generated from field: repeated string parts = 1;
+   */
+  parts: string[];
+
+  /**
+   * A sentence for everything that keeps the deletion from finishing, such as a node that is down.
+   *
+   * @generated from field: repeated string remaining = 2;
+   */
+  remaining: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.PurgeScopeResponse.
+ * Use `create(PurgeScopeResponseSchema)` to create a new message.
+ */
+export const PurgeScopeResponseSchema: GenMessage<PurgeScopeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 15);
+
+/**
  * @generated from message hypercore.v1.PurgeResponse
  */
 export type PurgeResponse = Message<"hypercore.v1.PurgeResponse"> & {
@@ -628,7 +687,7 @@ export type PurgeResponse = Message<"hypercore.v1.PurgeResponse"> & {
  * Use `create(PurgeResponseSchema)` to create a new message.
  */
 export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 14);
+  messageDesc(file_hypercore_v1_inventory, 16);
 
 /**
  * Deletes applications with their data. Implemented in agent/operations/purge/.
@@ -657,6 +716,17 @@ export const PurgeService: GenService<{
     methodKind: "unary";
     input: typeof PurgeRequestSchema;
     output: typeof PurgeResponseSchema;
+  },
+  /**
+   * Deletes a tenant: the tokens of a scope, and its applications, workloads, volumes, backups, secrets, builds and
+   * logs. Later tokens see no earlier history or usage. Keeps what others use. Repeat it until `remaining` is empty.
+   *
+   * @generated from rpc hypercore.v1.PurgeService.PurgeScope
+   */
+  purgeScope: {
+    methodKind: "unary";
+    input: typeof PurgeScopeRequestSchema;
+    output: typeof PurgeScopeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_inventory, 0);

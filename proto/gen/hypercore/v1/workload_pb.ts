@@ -991,7 +991,8 @@ export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
  */
 export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
   /**
-   * Streams only the events of this workload. If empty, the events of all workloads are streamed.
+   * Streams only the events of this workload. If empty, streams the events of all workloads on the called node, or for a token
+   * with a scope, of the scope's workloads on all nodes.
    *
    * @generated from field: string id = 1;
    */

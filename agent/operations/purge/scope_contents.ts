@@ -1,0 +1,132 @@
+/** Finds everything that belongs to a token scope, and who outside the scope still uses it. */
+
+import { fromBinary } from "@bufbuild/protobuf";
+import type { InventoryVolume } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
+import { ownerByName, ownerOfResource } from "../../../runtime/volumes/names.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
+import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { OtherUsers } from "../../scheduling/apps/inventory/other_users.ts";
+import type { Apps } from "../../scheduling/apps/mod.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
+import { scopeCovers, scopesOverlap } from "../../spec/scope_names.ts";
+import { ownerOfImage } from "../../storage/images/built_images.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+
+export interface ContentSources {
+  apps: Pick<Apps, "store" | "inventory">;
+  core: Pick<ClusterCore, "list">;
+  records: Pick<RecordStore, "table">;
+  registers: Pick<Registers, "records">;
+  schedules: Pick<ScheduleRecords, "list">;
+  secrets: Pick<SecretRecords, "list">;
+  imageRecords: Pick<ImageRecords, "list">;
+}
+
+/** What a scope has. `otherUsers` lists only users outside the scope. */
+export interface ScopeContents {
+  /** The tokens whose scope has a name in common with the scope. Includes expired and quarantined tokens. */
+  tokens: { name: string; key: string; scope: string }[];
+  /** The applications that are deployed or down, and the names after which volumes or secrets are named. */
+  names: string[];
+  /** The workloads that belong to no application and no schedule. */
+  workloads: { id: string; name: string }[];
+  schedules: { id: string; name: string; application: string }[];
+  volumes: InventoryVolume[];
+  secrets: { name: string; otherUsers: string[] }[];
+  builds: { name: string; otherUsers: string[] }[];
+  /** Returns who outside the scope uses a volume, which may exist only in offsite backups. */
+  usersOf(volume: { id: string; name: string }): string[];
+}
+
+/** Lists the contents of a scope from this node's records. */
+export function scopeContents(scope: string, sources: ContentSources): ScopeContents {
+  const { apps: { store, inventory }, core } = sources;
+  const covers = (name = "") => scopeCovers(scope, name);
+  const secrets = sources.secrets.list().filter(({ name }) => covers(ownerOfResource(name)));
+  const owners = [...sources.registers.records.registers(), ...secrets].map(({ name }) =>
+    ownerOfResource(name)
+  );
+  const names = [...new Set([...store.knownNames(), ...owners])].filter(covers).sort();
+  const inventories = names.map((application) => ({ application, ...inventory.of(application) }));
+  const schedules = inventories.flatMap(({ application, schedules }) =>
+    schedules.map(({ id, name }) => ({ id, name, application }))
+  );
+  const isOwnSchedule = (id = "") => schedules.some((each) => each.id === id);
+  const [own, foreign] = partition(
+    core.list(),
+    ({ workload: { sourceRequest: request } }) =>
+      request?.job?.scheduleId
+        ? isOwnSchedule(request.job.scheduleId)
+        : covers(request && (owningApplication(request) ?? request.name)),
+  );
+  const workloads = new Map(
+    own.flatMap(({ workload: { id, sourceRequest: request } }) =>
+      owningApplication(request!) || request!.job?.scheduleId
+        ? []
+        : [[id, { id, name: request!.name }] as const]
+    ),
+  );
+  const others = new OtherUsers({
+    store: {
+      names: new Set([...store.names].filter((name) => !covers(name))),
+      allDirectories: () => new Map([...store.allDirectories()].filter(([name]) => !covers(name))),
+      releases: (name) => store.releases(name),
+    },
+    core: { list: () => foreign },
+    schedules: sources.schedules.list().filter(({ id }) => !isOwnSchedule(id)),
+  });
+  const unrecorded = inventories.at(0)?.unrecordedApplications.filter((name) => !covers(name))
+    .map((name) =>
+      `application "${name}" (possibly: version 0.4.0 took it down without recording what it uses)`
+    ) ?? [];
+  const usersOf = (volume: { id: string; name: string }) => [
+    ...others.ofVolume(volume, { except: "", directories: [] }),
+    ...unrecorded,
+  ];
+  const declared = new Set(
+    inventories.flatMap(({ volumes }) => volumes.filter(({ isOwned }) => isOwned).map(({ id }) => id)),
+  );
+  const volumes = inventory.volumesWhere(({ id, name }) =>
+    covers(ownerOfResource(name)) || declared.has(id) || workloads.has(ownerByName(name))
+  );
+  const foreignImages = [
+    ...foreign.map(({ workload }) => workload.sourceRequest),
+    ...[...store.names].filter((name) => !covers(name)).flatMap((name) => store.releases(name)).map((
+      { service },
+    ) => service!.template),
+  ].flatMap((request) => request?.imageRef ? parseReference(request.imageRef).name : []);
+  return {
+    tokens: tokensOf(sources.records).filter((each) => each.scope !== "" && scopesOverlap(each.scope, scope)),
+    names,
+    workloads: [...workloads.values()],
+    schedules,
+    volumes: volumes.map((volume) => ({ ...volume, otherUsers: usersOf(volume) })),
+    secrets: secrets.map(({ name }) => ({
+      name,
+      otherUsers: [...others.ofSecret(name, { except: "" }), ...unrecorded],
+    })),
+    builds: sources.imageRecords.list().filter(({ name }) => covers(ownerOfImage(parseReference(name))))
+      .map(({ name }) => ({
+        name,
+        otherUsers: foreignImages.includes(name) ? ["a workload outside the scope"] : [],
+      })),
+    usersOf,
+  };
+}
+
+function partition<T>(items: readonly T[], isFirst: (item: T) => boolean): [T[], T[]] {
+  return [items.filter(isFirst), items.filter((item) => !isFirst(item))];
+}
+
+function tokensOf(records: ContentSources["records"]): ScopeContents["tokens"] {
+  return records.table.withPrefix(TOKEN_PREFIX).flatMap(({ key, value }) => {
+    const token = value && fromBinary(TokenRecordSchema, value).token;
+    return token === undefined ? [] : { key, name: token.name, scope: token.scope };
+  });
+}

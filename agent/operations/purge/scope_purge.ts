@@ -1,0 +1,233 @@
+import { create } from "@bufbuild/protobuf";
+import type { HandlerContext } from "@connectrpc/connect";
+import { RemoveAppRequestSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type InventoryVolume,
+  PurgeRequestSchema,
+  type PurgeScopeRequest,
+} from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
+import { ownerOfResource } from "../../../runtime/volumes/names.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import { clientName, principalOf } from "../../rpc/principal.ts";
+import { refusal } from "../../scheduling/apps/check_application.ts";
+import type { Apps } from "../../scheduling/apps/mod.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
+import { isWorkloadName } from "../../spec/mod.ts";
+import { hasScopeSyntax, scopeCovers, scopeKey } from "../../spec/scope_names.ts";
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { OffsiteBackups } from "../../storage/backups/restorer.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import { fetchCurrentRecords } from "./current_records.ts";
+import { deleteVolume, Purge, type PurgeOptions } from "./purge.ts";
+import { type ContentSources, type ScopeContents, scopeContents } from "./scope_contents.ts";
+import { UnfinishedPurges } from "./unfinished_purges.ts";
+
+export type ScopePurgeOptions = PurgeOptions & ContentSources & {
+  apps: Pick<Apps, "remove">;
+  core: Pick<ClusterCore, "isMember">;
+  records: RecordStore;
+  backupRecords: Pick<BackupRecords, "hasOffsiteTarget">;
+  imageRecords: Pick<ImageRecords, "remove">;
+  offsite: Pick<OffsiteBackups, "listBackups">;
+};
+
+/** Something that a purge of a scope deletes, unless `obstacle` says why it cannot now. */
+interface Part {
+  what: string;
+  obstacle?: string;
+  delete(): Promise<unknown>;
+}
+
+/** Deletes a tenant, for one call of `PurgeService.PurgeScope`. An interrupted call can be repeated. */
+export class ScopePurge {
+  readonly #scope: string;
+  readonly #options: ScopePurgeOptions & { by?: string; signal: AbortSignal };
+  readonly #context: HandlerContext;
+  readonly #problems: string[] = [];
+
+  constructor(scope: string, { context, ...options }: ScopePurgeOptions & { context: HandlerContext }) {
+    this.#scope = scope;
+    this.#options = { ...options, by: clientName(context), signal: context.signal };
+    this.#context = context;
+  }
+
+  /**
+   * Returns the fields of `PurgeScopeResponse`. Throws `precondition` without deleting anything if a token has
+   * an overlapping scope, or if there is more to delete than the client has agreed to.
+   */
+  async run({ dryRun, agreed }: PurgeScopeRequest): Promise<{ parts: string[]; remaining: string[] }> {
+    const { records, owners } = this.#options;
+    const scope = this.#scope;
+    const action = `purge the scope "${scope.slice(0, 64)}"`;
+    if (!hasScopeSyntax(scope)) {
+      throw refusal(action, "invalid", "give a name, a pattern such as 'shop-*', or both with a comma");
+    }
+    await fetchCurrentRecords(action, this.#options);
+    const contents = scopeContents(scope, this.#options);
+    const neighbor = contents.tokens.find((each) => scopeKey(each.scope) !== scopeKey(scope));
+    if (neighbor !== undefined) {
+      const remedy =
+        `purge that scope instead, or run "${commandLine`hypercore token remove ${neighbor.name}`}"`;
+      throw refusal(
+        action,
+        "precondition",
+        `the token "${neighbor.name}" has the overlapping scope "${neighbor.scope}"; ${remedy}`,
+      );
+    }
+    const possible = [...this.#parts(contents), ...this.#lastParts(contents)].filter(({ obstacle }) =>
+      obstacle === undefined
+    );
+    const parts = possible.map(({ what }) => what);
+    if (dryRun) return { parts, remaining: this.#obstacles(contents) };
+    const added = agreed.length === 0 ? undefined : parts.find((what) => !agreed.includes(what));
+    if (added !== undefined) {
+      throw refusal(
+        action,
+        "precondition",
+        `the ${added} was not in the confirmed list; nothing was deleted, so try again`,
+      );
+    }
+    const unfinished = new UnfinishedPurges(records);
+    await unfinished.begin(scope);
+    for (const part of possible) await this.#attempt(part.delete);
+    const left = scopeContents(scope, this.#options);
+    const undeleted = this.#parts(left).filter(({ obstacle }) => obstacle === undefined)
+      .map(({ what }) => `The ${what} still exists.`);
+    const remaining = [...this.#problems.length > 0 ? this.#problems : undeleted, ...this.#obstacles(left)];
+    if (remaining.length === 0) {
+      await owners.end(scope);
+      await unfinished.finish(scope);
+    }
+    return { parts, remaining };
+  }
+
+  /** Returns the objects of the scope, in the order of their deletion. */
+  #parts({ tokens, names, workloads, schedules, volumes, secrets, builds }: ScopeContents): Part[] {
+    const options = this.#options;
+    const { apps, by } = options;
+    return [
+      ...tokens.map(({ name, key }) => ({
+        what: `token ${name}`,
+        delete: () => options.records.remove(key),
+      })),
+      ...names.filter((name) => apps.store.names.has(name)).map((application) => ({
+        what: `application ${application}`,
+        delete: () =>
+          Array.fromAsync(apps.remove(create(RemoveAppRequestSchema, { application }), this.#context)),
+      })),
+      ...workloads.map(({ id, name }) => ({
+        what: `workload ${name}`,
+        delete: () => apps.calls.stopReplica(id, { by }),
+      })),
+      ...schedules.map(({ id, name, application }) => ({
+        what: `schedule ${name || id}`,
+        delete: () => this.#purge(application, { scheduleIds: [id] }),
+      })),
+      ...volumes.map((volume) => ({
+        what: volume.node ? `volume ${volume.name} and its backups` : `backup history of ${volume.name}`,
+        obstacle: usedBy(volume.otherUsers) ?? volumeObstacle(volume),
+        delete: () => deleteVolume(volume, options),
+      })),
+      ...secrets.map(({ name, otherUsers }) => ({
+        what: `secret ${name}`,
+        obstacle: usedBy(otherUsers),
+        delete: () => options.secrets.remove(name),
+      })),
+      ...builds.map(({ name, otherUsers }) => ({
+        what: `build ${name}`,
+        obstacle: usedBy(otherUsers),
+        delete: () => options.imageRecords.remove(name),
+      })),
+    ];
+  }
+
+  /** Returns the parts that are deleted last. No record shows whether they exist. */
+  #lastParts(contents: ScopeContents): Part[] {
+    const forget = async () => {
+      for (const name of contents.names) await this.#purge(name, {});
+    };
+    const offsite = { what: "data in all offsite backups", delete: () => this.#deleteOffsite(contents) };
+    return [
+      ...this.#options.backupRecords.hasOffsiteTarget ? [offsite] : [],
+      { what: "logs, settings and grants", delete: forget },
+    ];
+  }
+
+  async #deleteOffsite({ names, volumes, usersOf }: ScopeContents): Promise<void> {
+    const { offsite, registers, deleteOffsite, signal } = this.#options;
+    const backups = await offsite.listBackups(signal);
+    const saved = new Map(backups.flatMap((each) => each.volumes).map((each) => [each.id, each]));
+    const own = [...saved.values()].filter(({ id, name }) =>
+      scopeCovers(this.#scope, ownerOfResource(name)) || volumes.some((each) => each.id === id)
+    );
+    const volumeIds: string[] = [];
+    for (const volume of own) {
+      const obstacle = usedBy(usersOf(volume)) ??
+        (registers.records.get(volume.id)?.holder ? "the volume still exists" : undefined);
+      if (obstacle === undefined) volumeIds.push(volume.id);
+      else this.#problems.push(`The offsite backups of ${volume.name} stay, because ${obstacle}.`);
+    }
+    if (volumeIds.length > 0) {
+      await deleteOffsite({ application: "", volumeIds, keptVolumes: [], keptSecrets: [] }, signal);
+    }
+    for (const name of names) await this.#purge(name, { offsite: true });
+  }
+
+  /** Purges the records of an application, and the given parts of it. */
+  async #purge(application: string, parts: { scheduleIds?: string[]; offsite?: boolean }): Promise<void> {
+    if (!isWorkloadName(application)) return;
+    const request = create(PurgeRequestSchema, { application, ...parts });
+    const { problems } = await new Purge(request, { ...this.#options, client: principalOf(this.#context) })
+      .run();
+    this.#problems.push(...problems);
+  }
+
+  /** Returns a sentence for everything that keeps the purge from finishing. */
+  #obstacles(contents: ScopeContents): string[] {
+    const { core } = this.#options;
+    const down = core.nodes().filter(({ id, kind, life }) =>
+      kind === "hypercore" && life !== "live" && core.isMember(id)
+    );
+    return [
+      ...this.#parts(contents).flatMap(({ what, obstacle }) =>
+        obstacle ? `The ${what} cannot be deleted, because ${obstacle}.` : []
+      ),
+      ...down.map(({ name }) =>
+        `Node ${name} is down, and may have logs and builds. Start it. If it is gone for good, ${
+          adviseNodeLost(name)
+        }.`
+      ),
+      ...membersBelow(core, SCOPE_PURGE_LEVEL).map(({ name }) =>
+        `Node ${name} cannot delete its logs and builds until it is upgraded.`
+      ),
+    ];
+  }
+
+  async #attempt(deletion: () => Promise<unknown>): Promise<void> {
+    try {
+      await deletion();
+    } catch (error) {
+      this.#options.signal.throwIfAborted();
+      this.#problems.push(reasonOf(error));
+    }
+  }
+}
+
+function usedBy(users: readonly string[]): string | undefined {
+  return users.length === 0 ? undefined : `it is used by ${users.join(" and ")}`;
+}
+
+function volumeObstacle({ name, node, mirrorNodes, backupNodes }: InventoryVolume): string | undefined {
+  if (node !== undefined && isOfManagedDirectory(name)) {
+    return `it is a managed directory; run "${commandLine`hypercore remove --purge ${
+      ownerOfResource(name)
+    }`}" as root on its home node`;
+  }
+  const down = [node, ...mirrorNodes, ...backupNodes].find((each) => each?.isReachable === false);
+  return down && `node ${down.name} is down`;
+}
