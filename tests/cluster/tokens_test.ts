@@ -53,6 +53,7 @@ const READ = words(`
   SecretService/List
   SettingsService/List
   StatsService/Read
+  TokenService/Show
   VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);

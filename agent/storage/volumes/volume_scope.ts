@@ -31,7 +31,7 @@ export const VOLUME_FIELDS: FieldRules = [
     ...all("free", "node isRenewal"),
   }),
   rules(volume.ExportVolumeRequestSchema, { name: ownVolume, ...all("free", "node fromSnapshot") }),
-  rules(volume.RemoveVolumeRequestSchema, { name: ownVolume, ...all("free", "node lost") }),
+  rules(volume.RemoveVolumeRequestSchema, { name: ownVolume, node: "free", lost: "free" }),
   rules(volume.AcknowledgeVolumeRequestSchema, { name: ownVolume }),
   rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
   rules(volume.ImportVolumeStartSchema, { name: ownVolume, node: "free" }),
