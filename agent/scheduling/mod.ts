@@ -259,7 +259,7 @@ function openPlacementAndMoves(
     portAccess: options.portAccess,
     checkMounts: (request) =>
       requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
-    diskTags: () => ({
+    stateTags: () => ({
       ...options.apiTags(),
       ...options.storage.writeLosses.tags,
       ...logTag(options.engine.listLogs(), {

@@ -62,8 +62,8 @@ export interface Api {
   failure(action: string, interrupt?: Interrupt): (error: unknown) => never;
   /** Address of the agent. It changes when a context fails over. */
   readonly address: string;
-  /** Set if the address comes from a saved context: its name, and a description of the node for error messages. */
-  readonly context?: { name: string; node: string };
+  /** Set if the address comes from a saved context: the context, and a description of the node for error messages. */
+  readonly context?: ClientOptions["usedContext"] & { node: string };
   /** Whether the agent is on another machine, and is called without TLS or ssh. */
   readonly isUnencrypted?: boolean;
 }
@@ -95,7 +95,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
     },
     get context() {
       const node = failover ? describeTarget(failover.current) : address;
-      return options.usedContext && { name: options.usedContext.name, node };
+      return options.usedContext && { ...options.usedContext, node };
     },
   };
   return api;
@@ -241,11 +241,18 @@ export function apiError(
 ): CommandError {
   if (error instanceof CommandError) return error;
   const failure = ConnectError.from(error);
-  const reason = callReason(failure, api);
+  const staysOnNode = api.context?.needsOwnNode && isConnectionError(failure);
+  const reason = callReason(failure, api) +
+    (staysOnNode ? "; this command concerns that node, so no other was tried" : "");
   // The agent's message already names the failed action.
   return new CommandError(reason.startsWith("Cannot ") ? reason : `${action}: ${reason}`, code, {
     cause: error,
   });
+}
+
+/** Reports whether an error arose on this side of the connection. The agent's own errors arrive without a cause. */
+function isConnectionError({ cause, code }: ConnectError): boolean {
+  return cause !== undefined && code !== Code.Canceled;
 }
 
 function callReason(error: ConnectError, api: Api): string {
@@ -260,14 +267,16 @@ function callReason(error: ConnectError, api: Api): string {
   const place = context === undefined ? address : `${context.node} of context "${context.name}"`;
   /** Returns how to give other flags. A context has to be saved again. */
   const pass = (flags: string): string =>
-    context === undefined ? flags : `"${commandLine`hypercore context add ${context.name}`}" with ${flags}`;
+    context === undefined
+      ? flags
+      : `"${commandLine`hypercore context add ${context.name}`}" again with ${flags}`;
   if (error.cause instanceof NoNodeError) {
     return `no node of context "${context?.name}" can be reached:${error.cause.message}`;
   }
   if (/ECONNREFUSED|connection refused/i.test(text)) {
     return context === undefined
       ? `no agent answers at ${place}; start one with "hypercore agent" or name another with --api`
-      : `no agent answers at ${place}; start the agent, or name another address by ${pass("--api")}`;
+      : `no agent answers at ${place}; start the agent, or run ${pass("another --api")}`;
   }
   if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) {
     return `the host name of ${place} cannot be resolved`;
@@ -290,7 +299,7 @@ function callReason(error: ConnectError, api: Api): string {
     } sends the token unencrypted`;
   }
   if (/NoApplicationProtocol|no application protocol/i.test(text)) {
-    return `${place} is not the gRPC port of an agent (8000 by default); correct it by ${pass("--api")}`;
+    return `${place} is not the gRPC port of an agent (8000 by default); use ${pass("another --api")}`;
   }
   if (/self-signed certificate|unable to verify/i.test(text)) {
     return `the certificate of ${place} is not trusted; give --api-pin, which "hypercore node info" prints there, ` +
@@ -300,15 +309,14 @@ function callReason(error: ConnectError, api: Api): string {
     case Code.Unauthenticated:
       return context === undefined
         ? `${place} requires a valid token; pass --token, set HYPERCORE_TOKEN, or use sudo on that machine`
-        : `${place} requires a valid token; save one by ${pass("--token")}`;
+        : `${place} requires a valid token; run ${pass("a valid --token")}`;
     case Code.Unimplemented:
       return `the agent at ${place} does not offer this call (another version?)`;
     case Code.DeadlineExceeded:
       return `${place} did not answer in time`;
     default:
       if (text === "") return `${place} answered "${Code[error.code]}"`;
-      // Only an error that arose on this side of the connection has a cause.
-      return context !== undefined && error.cause !== undefined ? `${place}: ${text}` : text;
+      return context !== undefined && isConnectionError(error) ? `${place}: ${text}` : text;
   }
 }
 

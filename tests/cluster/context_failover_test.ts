@@ -77,7 +77,7 @@ Deno.test("a context survives its node", async (t) => {
     for (const line of ["node leave", "node info", "image list"]) {
       const { code, err } = await cli(line);
       assert.equal(code, 1);
-      assert.match(err, /node n1 \(0\.0\.0\.0:\d+\) of context "shop"/);
+      assert.match(err, /node n1 \(0\.0\.0\.0:\d+\) of context "shop".*no other was tried/);
     }
   });
 
@@ -86,7 +86,7 @@ Deno.test("a context survives its node", async (t) => {
     link = "cut after the request";
     const { code, err } = await cli("node cordon n1");
     assert.equal(code, 1);
-    assert.match(err, /^Cluster: context "shop" .*\nhypercore: .*node n1 .* of context "shop"/);
+    assert.match(err, /^Cluster: context "shop"\nhypercore: .*node n1 .* of context "shop"/);
     assert.doesNotMatch(err, /using node/);
   });
 

@@ -111,7 +111,8 @@ export async function dialApi(
     return await openTls(url, { ...options, isPinned: false });
   } catch (error) {
     throw new Error(
-      "its certificate does not have the expected key, and no trusted authority has signed it",
+      "its certificate does not have the expected key, and no trusted authority has signed it; " +
+        "check the address and its port",
       {
         cause: error,
       },

@@ -57,8 +57,8 @@ export interface LocalNodeOptions {
   apps: Adopters;
   portAccess: Pick<PortAccessRecorder, "starting">;
   entry: Pick<Ingress, "tags" | "handOver">;
-  /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
-  diskTags: () => Record<string, string>;
+  /** Returns further state tags: the API's address, which logs this node has, and which writes it may have lost. */
+  stateTags: () => Record<string, string>;
   /** Digests of this node's own settings, which are published in its state. See `NodeSettings.ownDigests`. */
   settingDigests: Readonly<Record<string, string>>;
 }
@@ -438,7 +438,7 @@ export class LocalNode {
       tags: {
         ...config.tags,
         ...this.#options.entry.tags,
-        ...this.#options.diskTags(),
+        ...this.#options.stateTags(),
         [TAG.featureLevel]: String(FEATURE_LEVEL),
         ...(settings !== "" && { [TAG.settings]: settings }),
         ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }),

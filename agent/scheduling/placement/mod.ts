@@ -75,8 +75,8 @@ export interface PlacementOptions {
   entry: Ingress;
   portAccess: LocalNodeOptions["portAccess"];
   checkMounts: PlacerOptions["checkMounts"];
-  /** Returns the state tags about this node's disk: which logs it has, and which writes it may have lost. */
-  diskTags: () => Record<string, string>;
+  /** Returns further state tags: the API's address, which logs this node has, and which writes it may have lost. */
+  stateTags: () => Record<string, string>;
   takeovers: Pick<Takeovers, "failOver">;
   discovery: EvictionsOptions["discovery"];
   log: Log;
@@ -129,7 +129,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     apps,
     entry: options.entry,
     portAccess: options.portAccess,
-    diskTags: options.diskTags,
+    stateTags: options.stateTags,
     settingDigests: settings.ownDigests,
   });
   settings.listen(() => local.republish());

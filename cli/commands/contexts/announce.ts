@@ -22,13 +22,12 @@ export async function announceCluster(command: CommandUnknownOpts, io: Io): Prom
   if (READING.has(command.name()) || options.dryRun || io.isQuiet) return;
   if (!command.options.some(({ long }) => long === "--context")) return;
   if (RELAYING.has(command.name()) && !io.stderrIsTerminal) return;
-  const address = printable(options.api ?? options.grpcBindAddr);
   if (options.usedContext !== undefined) {
-    await io.err(`Cluster: context "${options.usedContext.name}" (${address})\n`);
+    await io.err(`Cluster: context "${options.usedContext.name}"\n`);
   } else if (sshDestination(options) !== undefined || !isLoopback(bareHost(apiUrl(options)))) {
     // The settings of the agent on this machine can name one of its own addresses.
     const isInstalled = options.api === undefined &&
       command.getOptionValueSource("grpcBindAddr") === "default";
-    if (!isInstalled) await io.err(`Cluster: ${address}\n`);
+    if (!isInstalled) await io.err(`Cluster: ${printable(options.api ?? options.grpcBindAddr)}\n`);
   }
 }

@@ -33,7 +33,7 @@ Deno.test("--context works before the command, and a change names its cluster fi
   await runCli(["context", "add", "home", "--api", "127.0.0.1:1"], world);
   const err = async (line: string) => (await runCli(line.split(" "), world)).err;
   assert.match(await err("--context home ps"), /^hypercore: .* answers at 127\.0\.0\.1:1 of context "home";/);
-  assert.match(await err("--context home secret rm key"), /^Cluster: context "home" \(127\.0\.0\.1:1\)\n/);
+  assert.match(await err("--context home secret rm key"), /^Cluster: context "home"\n/);
   assert.match(await err("secret rm key --api http://0.0.0.0:1"), /^Cluster: http:\/\/0\.0\.0\.0:1\n/);
   assert.match(await err("secret rm key --api 127.0.0.1:1"), /^hypercore: /);
   assert.match(await err("--context other ps --context home"), /of context "home"/);

@@ -61,7 +61,7 @@ Deno.test("one command upgrades three nodes under load, and no request fails", a
     assert.match((await upgrade(good, "--ssh-user", "careful")).err, /password is required; log in as root/);
     assert.match((await upgrade(good, "--dry-run")).out, /^n2 has 1.0.0 \(test\), and would get .*\.deb$/m);
     await n3.end("SIGTERM");
-    assert.match((await upgrade(good)).err, /^hypercore: .*: n3 has a stopped agent; nothing was changed/);
+    assert.match((await upgrade(good)).err, /^hypercore: .*: n3 has a stopped agent; nothing was changed/m);
     await n3.run();
     await cluster.heal();
     await assertState(["1.0.0", "1.0.0", "1.0.0"], []);
