@@ -178,9 +178,6 @@ Deno.test("each token can do what its role and scope say, on every node", async 
   const tokens = { read: await create("ann", "read"), operate: await create("bob", "operate") };
   const admin = await create("eve", "admin");
   const shop = await create("ci", "operate", "shop,shop-*");
-  for (const token of [...Object.values(tokens), admin, shop]) {
-    await until("n2 knows the token", async () => await statusOf(n2, "NodeService/Info", token) === 200);
-  }
 
   const apis = n2.running.features.flatMap(({ clientApis = [] }) => clientApis);
   const access = { ...Object.fromEntries(accessTable(apis)), ...HTTP_ACCESS };
