@@ -10,8 +10,9 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { isExpired, storedTokens, TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import { UnfinishedPurges } from "../../operations/purge/unfinished_purges.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
-import { scopeKey } from "../../spec/scope_names.ts";
+import { scopeKey, scopesOverlap } from "../../spec/scope_names.ts";
 import {
   checkNewToken,
   checkOverlap,
@@ -106,6 +107,13 @@ export class ApiTokens {
     if (isTaken) throw new RuntimeError("already-exists", `Cannot create token "${name}": it exists already`);
     if (scope !== "" && !options.allowsOverlap) {
       validated("create", name, () => checkOverlap(scope, this.#valid()));
+      const purged = new UnfinishedPurges(this.#records).list().find((each) => scopesOverlap(each, scope));
+      if (purged !== undefined) {
+        const reason =
+          `the purge of "${purged}" has not finished, so the token could read the former owner's data; ` +
+          "repeat that purge, or confirm this with --allow-overlap";
+        throw new RuntimeError("precondition", `Cannot create token "${name}": ${reason}`);
+      }
     }
     const secret = randomBytes(SECRET_BYTES).toString("base64url");
     const nowMs = this.#nowMs();
