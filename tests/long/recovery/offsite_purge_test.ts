@@ -50,6 +50,25 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
   assert.doesNotMatch(lists.join(""), /shop(?!_shared)|pgdata/);
 });
 
+Deno.test("a purge of a scope deletes its offsite backups, also of volumes that are long gone", async () => {
+  await using target = await startTarget("folder");
+  const nowMs = Date.now();
+  await using cluster = await startNodes(["n1"], () => ({ parts: { scheduleClock: () => nowMs } }));
+  const [node] = cluster.nodes;
+  node.engine.onExec = withoutShell();
+  await deploy(node, "acme-web", ["acme-web_db", "acme-files"]);
+  await deploy(node, "acme-old", ["acme-old_db"]);
+  await deploy(node, "wiki", ["wiki_db"]);
+  await run(node, `offsite set ${target.url}`);
+  await run(node, "offsite backup");
+  await run(node, "remove --purge --yes acme-old");
+  await run(node, "remove --purge --scope acme-* --yes");
+  for (const volume of ["acme-web_db", "acme-files", "acme-old_db"]) {
+    assert.match(await run(node, `offsite restore ${volume}`, { code: 1 }), /it has no offsite backup/);
+  }
+  await run(node, "offsite restore wiki_db --as proof");
+});
+
 async function deploy(node: TestNode, name: string, volumes: string[]): Promise<void> {
   const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
   const health = { test: ["CMD", "true"] };
