@@ -17,7 +17,7 @@ const DOMAINS = { "one.test": [N2], "two.test": [N1, N3], "all.test": ALL };
 
 Deno.test("domains have valid certificates on every node, also when the ordering node fails", async (test) => {
   await using pebble = await Pebble.create({ address: TestLan.address(3) });
-  const flags = [...pebble.flags, "--profile", "lan"];
+  const flags = [...pebble.flags, "--profile", "lan", "--no-respawn-on-node-failure"];
   await using cluster = await LiveCluster.start(3, { flags, spareHosts: 1 });
   const { agents, lan } = cluster;
   const [n1, n2, n3] = agents;

@@ -45,7 +45,7 @@ volumes: { uploads: }
 Deno.test("workloads are placed, controlled, moved and drained on three agents", async (test) => {
   await using stack = new AsyncDisposableStack();
   await using cluster = await LiveCluster.start(3, {
-    flags: ["--profile", "lan"],
+    flags: ["--profile", "lan", "--no-respawn-on-node-failure"],
     flagsOf: (i) => [
       ...["--tag", `zone=${["a", "a", "b"][i]}`, "--tag", "disk=ssd"],
       ...i === 1 ? ["--vcpu-limit", "2"] : [],
