@@ -30,7 +30,7 @@ export interface GuardPolicy {
    */
   openCalls?: Pick<OpenCalls, "hold">;
   /** Host names and addresses that are accepted in the Host header, in lower case. Loopback is always accepted. */
-  hosts: ReadonlySet<string>;
+  hosts: Pick<ReadonlySet<string>, "has">;
 }
 
 /** Request headers on which the authorization depends. */
@@ -130,7 +130,8 @@ export function holdCall(
 function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
   const host = hostName(auth.host ?? "");
   if (host === undefined || !(isLoopback(host) || policy.hosts.has(host))) {
-    return "Cannot handle the request: the Host header is not an address of this agent";
+    return "Cannot handle the request: the Host header is not an address of this agent. Use the node's IP address, " +
+      "or give the agent a certificate for that name with --api-tls-cert, or that address with --advertise-addr";
   }
   if (auth.origin && !isSameOrigin(auth.origin, auth.host!)) {
     return "Cannot handle the request: it comes from a page of another origin";
@@ -172,22 +173,6 @@ function authenticate(
 /** Returns the token in a request's `Authorization` header. */
 export function bearerOf({ authorization }: Pick<AuthHeaders, "authorization">): string | undefined {
   return /^Bearer +([\x21-\x7e]{1,512})$/i.exec(authorization ?? "")?.[1];
-}
-
-/**
- * Returns the names accepted in the Host header: the node's name, its base domain and its bind addresses. If one of these is a
- * wildcard address, the addresses of all interfaces are accepted too.
- */
-export function acceptedHosts(options: {
-  nodeName: string;
-  baseUrl: string;
-  bindHosts: readonly string[];
-  interfaceAddresses: readonly string[];
-}): Set<string> {
-  const { nodeName, baseUrl, bindHosts, interfaceAddresses } = options;
-  const isWildcard = bindHosts.some((host) => host === "0.0.0.0" || host === "::");
-  const names = [nodeName, baseUrl, ...bindHosts, ...(isWildcard ? interfaceAddresses : [])];
-  return new Set(names.map((name) => name.toLowerCase()));
 }
 
 /** Returns the name in a Host header without port and brackets. */

@@ -45,6 +45,8 @@ export interface ApiListenerOptions {
   address: HostPort;
   /** Files of the certificate and its key, reloaded after a change; absent if TLS is disabled. */
   tls?: TlsFiles;
+  /** Called with the certificate chain in PEM whenever the port starts to present one. */
+  onCertificate?: (chain: string) => void;
   log: Log;
   certificatePollMs?: number;
   handler: ApiHandler;
@@ -176,12 +178,14 @@ async function tlsServer(
       pollMs: certificatePollMs,
       onChange(pair) {
         server.setSecureContext({ ...pair, minVersion: "TLSv1.2" });
+        options.onCertificate?.(pair.cert);
         log.info("API certificate renewed", { file: tls.certFile });
       },
       onRefused: (error) =>
         log.error("the new API certificate is unusable, keeping the old one", { error: error.message }),
     }),
   );
+  options.onCertificate?.(files.pair.cert);
   const common = { ...files.pair, handshakeTimeout: headTimeoutMs, minVersion: "TLSv1.2" as const };
   const server = isHttp2Spoken
     ? http2.createSecureServer({

@@ -26,11 +26,12 @@ import type { Audit } from "../rpc/audit_entry.ts";
 import type { CallOutcome } from "../rpc/count_calls.ts";
 import { clientName } from "../rpc/principal.ts";
 import { CallLimits } from "./call_limits.ts";
-import { acceptedHosts, bearerOf, type GuardPolicy, localToken } from "./guard.ts";
+import { bearerOf, type GuardPolicy, localToken } from "./guard.ts";
 import { apiHandler } from "./handler.ts";
 import { listenHttp } from "./http/server.ts";
 import { listenApi } from "./listener.ts";
 import { OpenCalls } from "./open_calls.ts";
+import { AcceptedHosts } from "./tls/accepted_hosts.ts";
 import { apiTags } from "./tls/api_nodes.ts";
 import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certificate.ts";
 import { lockToken } from "./token.ts";
@@ -123,10 +124,8 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   };
   const openCalls = new OpenCalls();
   stack.defer(tokens.listen(() => openCalls.check()));
-  const guard = guardPolicy(node, { tokens, token, sessions: logins?.sessions, openCalls });
-  for (const source of [addresses, node.settings]) {
-    stack.defer(source.listen(() => guard.hosts = hostsOf(node)));
-  }
+  const hosts = openHosts(node, { addresses, stack });
+  const guard = guardPolicy(hosts, { tokens, token, sessions: logins?.sessions, openCalls });
   const address = () => membership.self.address.host;
   const tls = await openCertificate(config, { key, address, addresses, stack, log });
   const shutdown = new AbortController();
@@ -142,7 +141,16 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     shutdown: shutdown.signal,
   });
   const onRefused = counters.refusedConnection;
-  const grpc = stack.use(await listenApi({ address: config.grpcBindAddr, handler, tls, onRefused, log }));
+  const grpc = stack.use(
+    await listenApi({
+      address: config.grpcBindAddr,
+      handler,
+      tls,
+      onCertificate: (chain) => hosts.setCertificate("grpc", chain),
+      onRefused,
+      log,
+    }),
+  );
   stack.use(await lockToken(config.dataDir));
   const app = httpApp({
     api: scheduling.forwarding.calls,
@@ -159,7 +167,14 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     count: counters.httpRequest,
   });
   const http = stack.use(
-    await listenHttp(app, { address: config.httpBindAddr, calls: handler, tls, onRefused, log }),
+    await listenHttp(app, {
+      address: config.httpBindAddr,
+      calls: handler,
+      tls,
+      onCertificate: (chain) => hosts.setCertificate("http", chain),
+      onRefused,
+      log,
+    }),
   );
   // Cancel all calls at shutdown. This is registered last and therefore runs first, so that streams end
   // before the ports close.
@@ -211,7 +226,7 @@ async function openCertificate(
 }
 
 function guardPolicy(
-  node: NodeContext,
+  hosts: AcceptedHosts,
   { tokens, token, sessions, openCalls }: {
     tokens: ApiTokens;
     token: string | undefined;
@@ -228,18 +243,24 @@ function guardPolicy(
       limits: new CallLimits(openCalls),
       openCalls,
     }),
-    hosts: hostsOf(node),
+    hosts,
   };
 }
 
-/** Returns the names that the API accepts in the Host header, with the current addresses of this machine. */
-function hostsOf({ config, settings }: NodeContext): Set<string> {
-  return acceptedHosts({
-    nodeName: config.nodeName,
-    baseUrl: settings.current.baseDomain,
-    bindHosts: [config.grpcBindAddr.host, config.httpBindAddr.host],
-    interfaceAddresses: Deno.networkInterfaces().map((each) => each.address),
-  });
+/** Returns the hosts that the API accepts, which follow the base domain and the machine's addresses until `stack` is disposed. */
+function openHosts(
+  { config, settings }: NodeContext,
+  { addresses, stack }: Pick<ApiOptions, "addresses"> & { stack: AsyncDisposableStack },
+): AcceptedHosts {
+  const hosts = new AcceptedHosts(config);
+  const update = () =>
+    hosts.update({
+      baseDomain: settings.current.baseDomain,
+      interfaceAddresses: Deno.networkInterfaces().map((each) => each.address),
+    });
+  update();
+  for (const source of [addresses, settings]) stack.defer(source.listen(update));
+  return hosts;
 }
 
 /** Metrics of the API: gRPC, Connect and plain HTTP. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { acceptedHosts, type AuthHeaders, authorize, localToken } from "./guard.ts";
+import { type AuthHeaders, authorize, localToken } from "./guard.ts";
 import { ANYONE, LOCAL, type Role } from "../rpc/principal.ts";
 import { isSameToken, loadToken, TOKEN_FILE } from "./token.ts";
 
@@ -100,12 +100,6 @@ Deno.test("each role includes those before it", () => {
     refusal?.reason,
     'Cannot handle the request: it needs the role "admin", and "ann" has the role "read"',
   );
-});
-
-Deno.test("a wildcard bind address accepts all of the machine's addresses", () => {
-  const options = { nodeName: "N1", baseUrl: "x.io", interfaceAddresses: ["192.0.2.7"] };
-  assert(acceptedHosts({ ...options, bindHosts: ["0.0.0.0"] }).has("192.0.2.7"));
-  assert(!acceptedHosts({ ...options, bindHosts: ["127.0.0.1"] }).has("192.0.2.7"));
 });
 
 Deno.test("concurrent agents create one token file with mode 0600", async () => {

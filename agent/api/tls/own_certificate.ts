@@ -39,7 +39,10 @@ export interface ApiCertificateOptions {
  * cannot be read or created.
  */
 export async function apiCertificate(
-  config: Pick<AgentConfig, "apiTls" | "insecure" | "grpcBindAddr" | "httpBindAddr" | "dataDir" | "nodeName">,
+  config: Pick<
+    AgentConfig,
+    "apiTls" | "insecure" | "grpcBindAddr" | "httpBindAddr" | "dataDir" | "nodeName" | "entry"
+  >,
   { address, key, nowMs }: ApiCertificateOptions,
 ): Promise<ApiCertificate | undefined> {
   const { apiTls, insecure, dataDir, nodeName } = config;
@@ -52,7 +55,12 @@ export async function apiCertificate(
   }
   try {
     const keyPem = pem("PRIVATE KEY", await key.get());
-    const names = new Set([nodeName, ...hosts.filter((host) => !isWildcard(host)), address, ...LOCAL_NAMES]);
+    const addresses = [
+      ...hosts.filter((host) => !isWildcard(host)),
+      address,
+      ...config.entry?.addresses ?? [],
+    ];
+    const names = new Set([nodeName, ...addresses, ...LOCAL_NAMES]);
     await makeDirectory(dataDir);
     await writeAtomically(keyFile, keyPem);
     const certificate = await readCertificate(certFile);
@@ -66,7 +74,8 @@ export async function apiCertificate(
   }
 }
 
-function isWildcard(host: string): boolean {
+/** Whether a listen address stands for all addresses of the machine. */
+export function isWildcard(host: string): boolean {
   return host === "0.0.0.0" || host === "::";
 }
 
