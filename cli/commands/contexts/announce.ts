@@ -18,9 +18,10 @@ const RELAYING = new Set(["exec", "attach"]);
 
 /** Names the cluster on standard error if the command is about to change one through a context or on another machine. */
 export async function announceCluster(command: CommandUnknownOpts, io: Io): Promise<void> {
-  const options = command.opts() as unknown as ClientOptions & { dryRun?: boolean };
+  const options = command.opts() as unknown as ClientOptions & { dryRun?: boolean; all?: boolean };
   if (READING.has(command.name()) || options.dryRun || io.isQuiet) return;
   if (!command.options.some(({ long }) => long === "--context")) return;
+  if (command.name() === "upgrade" && !options.all) return; // upgrades only this machine
   if (RELAYING.has(command.name()) && !io.stderrIsTerminal) return;
   if (options.usedContext !== undefined) {
     await io.err(`Cluster: context "${options.usedContext.name}"\n`);
