@@ -181,6 +181,8 @@ export interface JobSpec {
    * replicas.
    */
   application?: string;
+  /** Id of the schedule that has started the job. */
+  scheduleId?: string;
 }
 
 /** Properties of the node that requests are validated against. */
@@ -279,12 +281,12 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
-function parseJob({ attached, temporary, application }: Job, restart: string): JobSpec {
+function parseJob({ attached, temporary, application, scheduleId }: Job, restart: string): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
   if (application !== "" && !NAME.test(application)) {
     throw invalid("job", application, "it is not a valid application name");
   }
-  return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }) };
+  return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }), ...(scheduleId !== "" && { scheduleId }) };
 }
 
 /** Validates the labels of a workload. */

@@ -18,6 +18,7 @@ import { SignedCalls } from "./beacon/signed_calls.ts";
 import type { Candidate } from "./policy/candidates.ts";
 import { openPolicies, type Policies } from "./policy/mod.ts";
 import { type ClusterProofs, openProofs, type Proofs, type ProofsOptions } from "./proof/mod.ts";
+import { NodeUsage, type UsageOptions } from "./usage/mod.ts";
 import { NameOwners } from "./usage/owners.ts";
 
 export interface LocalTrustOptions extends Pick<BeaconOptions, "identity" | "engine" | "onReload"> {
@@ -69,16 +70,18 @@ export function recordUsage(
  */
 export function resumeTrust(
   { stack }: NodeContext,
-  { localTrust: { policies }, proofs, manager, later }: Omit<TrustOptions, "cluster"> & {
-    later: { started: Promise<void> };
-  },
+  { localTrust: { policies }, proofs, manager, later }:
+    & Pick<TrustOptions, "localTrust" | "proofs" | "manager">
+    & {
+      later: { started: Promise<void> };
+    },
 ): void {
   manager.applyNetworkPolicies({ isFirst: true });
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
   proofs.recorder.resume(later.started);
 }
 
-export interface TrustOptions {
+export interface TrustOptions extends Pick<UsageOptions, "identity" | "engine" | "apps"> {
   localTrust: LocalTrust;
   proofs: Proofs;
   manager: WorkloadManager;
@@ -90,13 +93,15 @@ export interface TrustSubsystem extends LocalTrust {
   signedCalls: SignedCalls;
   attestations: Attestations;
   clusterProofs: ClusterProofs;
+  usage: NodeUsage;
 }
 
 /**
  * Enables verifying the commands, measurements and proofs of other nodes, and serves this node's measurements
  * and proofs.
  */
-export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions): TrustSubsystem {
+export function openTrust(node: NodeContext, options: TrustOptions): TrustSubsystem {
+  const { nodeId, stack } = node;
   const { localTrust, proofs, manager, cluster } = options;
   const { beacons, beacons: { beacon } } = localTrust;
   const { network, pins, members: { enrolled } } = cluster;
@@ -104,7 +109,8 @@ export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions)
   const owners = new NameOwners(cluster.records);
   const clusterProofs = stack.add(proofs.join({ cluster, network, beacon, enrolled, owners }));
   const { attestations } = stack.add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));
-  return { ...localTrust, signedCalls, attestations, clusterProofs };
+  const usage = stack.add(new NodeUsage(node, { ...options, recorder: proofs.recorder, owners }));
+  return { ...localTrust, signedCalls, attestations, clusterProofs, usage };
 }
 
 function signaturesOf(identity: NodeIdentity, { config, log }: NodeContext): Signatures {

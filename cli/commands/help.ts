@@ -34,7 +34,7 @@ More commands:
                         kill, move, extend
   data and images       volume, secret, image, login, logout
   cluster-wide          settings, certificates, webhook, policy, beacon, proof,
-                        gossip
+                        usage, gossip
   access                context, token, audit
   this program          uninstall, completion, version, help
 
@@ -80,6 +80,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   cp: ["cp web:/etc/nginx/nginx.conf .", "cp --at latest web:/uploads/logo.png ."],
   backup: ["backup shop", "backup list shop", "backup restore shop --at 2026-01-31T12:00:00Z"],
   node: ["node add root@10.0.0.2", "node list", "node drain n2"],
+  usage: ["usage", "usage shop --since 7d --json"],
   extend: ["extend sandbox", "extend sandbox --ttl 1h"],
   "port-forward": ["port-forward db 5432", "port-forward shop/admin 8080:80"],
 };

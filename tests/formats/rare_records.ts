@@ -26,6 +26,7 @@ import {
   ReadDirectories,
   type ReadDirectoriesOptions,
 } from "../../agent/storage/volumes/read_directories.ts";
+import { NameOwners } from "../../agent/trust/usage/owners.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppFoldersSchema, ImageVersionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -137,6 +138,7 @@ async function addDirectories(records: RecordStore, nodeId: string): Promise<voi
 }
 
 async function addOperations(records: RecordStore): Promise<void> {
+  await new NameOwners(records).end("acme-*", AT_MS);
   const alerts = new AlertRecords(records);
   await alerts.setWebhook(create(WebhookSchema, { url: "https://chat.example.com/hook", afterSeconds: 60 }));
   const problem = create(TroubleSchema, { topic: "node", subject: "n4", text: "n4 has left" });

@@ -55,7 +55,7 @@ export class ProofLogs {
 
   /** Opens or creates the proof log of a workload. Throws `invalid` for an invalid workload id. */
   async open(id: string): Promise<ProofLog> {
-    const path = this.#path(id);
+    const path = this.path(id);
     await makeDirectory(this.dir, { mode: 0o700 });
     return await ProofLog.open(path, {
       maxBytes: this.#maxLogBytes,
@@ -66,7 +66,7 @@ export class ProofLogs {
 
   /** Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. */
   async lines(id: string): Promise<string[]> {
-    return await readLines(this.#path(id));
+    return await readLines(this.path(id));
   }
 
   /** Returns the ids of all workloads that have a proof log. */
@@ -131,7 +131,8 @@ export class ProofLogs {
     return found;
   }
 
-  #path(id: string): string {
+  /** Returns the path of a workload's proof log. Throws `invalid` for an invalid workload id. */
+  path(id: string): string {
     if (isId(id)) return `${this.dir}/${id}${SUFFIX}`;
     throw new RuntimeError(
       "invalid",
@@ -289,9 +290,12 @@ export class ProofLog {
   }
 }
 
-/** Reads the complete lines of a log; empty if the file does not exist. */
-export async function readLines(path: string): Promise<string[]> {
-  const bytes = await Deno.readFile(path).catch(ignoreMissing) ?? new Uint8Array();
+/** Reads the lines of a log from `fromByte`, without an incomplete last line; empty if the file does not exist. */
+export async function readLines(path: string, fromByte = 0): Promise<string[]> {
+  using file = await Deno.open(path, { read: true }).catch(ignoreMissing);
+  if (file === undefined) return [];
+  await file.seek(fromByte, Deno.SeekMode.Start);
+  const bytes = await readAll(file, Math.max(0, (await file.stat()).size - fromByte));
   return decode(bytes.subarray(0, bytes.lastIndexOf(NEWLINE) + 1)).split("\n").slice(0, -1);
 }
 

@@ -78,6 +78,8 @@ interface ProofEvent {
   run?: RunInfo;
   endedAtMs?: number;
   exitCode?: number;
+  /** Whether the workload's virtual machine has just been suspended. */
+  isSuspended?: boolean;
 }
 
 /**
@@ -222,18 +224,21 @@ export class ProofRecorder implements AsyncDisposable {
         }
         return;
       case "exited":
-      case "sleeping":
+      case "sleeping": {
         if (workload === undefined) return;
+        const isSuspended = type === "sleeping" && workload.container?.status === "suspended";
         return void this.#note({
           id,
           // A suspended virtual machine has not exited, and resumes later with the same usage counters. So
           // record an ordinary periodic usage report for it, rather than an exit.
-          kind: type === "sleeping" && workload.container?.status === "suspended" ? "interval" : "exit",
+          kind: isSuspended ? "interval" : "exit",
+          isSuspended,
           workload,
           run: this.#runOf(workload),
           endedAtMs: workload.container?.exitedAtMs,
           ...(type === "exited" && { exitCode: workload.record.exitCode }),
         });
+      }
       case "stopped":
         return void this.#note({ id, kind: "stop" });
     }
@@ -301,12 +306,14 @@ export class ProofRecorder implements AsyncDisposable {
     const running = (kind === "interval" || kind === "start") &&
       { pid: run.pid, runtime: runtimeOf(run.hypervisorType) };
     const options = { signal: this.#closing.signal, ...running };
-    const metrics = kind === "gone"
+    const measured = kind === "gone"
       ? undefined
       : await engine.metrics(id, options).catch((error): ContainerMetrics | undefined => {
         log.debug("cannot measure the resource use of a workload", { id, kind, error: reasonOf(error) });
         return undefined;
       });
+    // The values of a suspended virtual machine are final until it resumes, so its sleep is not counted as usage.
+    const metrics = measured && proofEvent.isSuspended ? { ...measured, isLast: true } : measured;
     const measuredMs = monotonicMs();
     const sinceLastMs = tracked.lastMs === undefined ? undefined : measuredMs - tracked.lastMs;
     const body = nextBody(run, { kind, nowMs: nowMs(), sinceLastMs, endedAtMs, exitCode, metrics }, tail);
@@ -388,7 +395,9 @@ function kindOf({ kind, run }: ProofEvent, tail: ProofTail | undefined): ProofKi
   // The timer for periodic usage reports (proofs) may fire before the workload's start event has arrived. In
   // that case, write a proof of the kind "start" instead of a periodic one.
   if (kind === "interval") return isNewRun ? "start" : kind;
-  return kind === "start" && !isNewRun ? undefined : kind;
+  if (kind !== "start" || isNewRun) return kind;
+  const wasSuspended = tail.body.kind === "interval" && tail.body.measured === "last";
+  return wasSuspended ? "resume" : undefined;
 }
 
 function hasEnded({ body }: ProofTail): boolean {
@@ -441,6 +450,7 @@ export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
     ),
     restart: { ...spec.restart },
     runtime: { name: spec.runtime.name, options: { ...spec.runtime.options } },
+    ...(spec.job?.scheduleId !== undefined && { schedule: spec.job.scheduleId }),
     shm_bytes: spec.shmBytes,
     stdin: spec.stdin,
     tty: spec.tty,

@@ -474,3 +474,20 @@ Deno.test("proofs of a VM name the hypervisor of each run, and include its boot"
       /hypervisor_type/,
     );
   }));
+
+Deno.test("proofs mark when a VM is suspended, and when it resumes", () =>
+  inTempDir(async (dir) => {
+    const node = await startRecorder(dir);
+    node.engine.accelerator = "kvm";
+    node.engine.suspendBlocker = undefined;
+    const vm = request({ runtime: { name: "vm" }, memory: 64, sleepAfterMs: 3 * INTERVAL_MS });
+    const { id, container } = await node.manager.spawn(vm);
+    await node.pass(3 * INTERVAL_MS);
+    await node.pass(100 * INTERVAL_MS);
+    node.proxy.sleeping.held.get(container!.address!)!();
+    await node.quiet();
+    const marks = (await node.bodies(id)).slice(-2).map(({ kind, measured }) => [kind, measured]);
+    assert.deepEqual(marks, [["interval", "last"], ["resume", "live"]]);
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
+    await node.stop();
+  }));

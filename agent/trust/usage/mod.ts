@@ -1,4 +1,172 @@
 /**
- * Usage: hourly sums of the proofs, which each node signs for each application and single workload.
- * record.ts defines the signed record, totals.ts adds records up, and owners.ts separates the owners of a name.
+ * Usage: hourly sums of the proofs, which each node signs for each application and single workload. meter.ts
+ * counts them, store.ts keeps them, and copies.ts sends them to another node. cluster_usage.ts reads the sums
+ * of all nodes. record.ts defines the signed record, and totals.ts adds records up.
  */
+
+import { createClient, createRouterTransport } from "@connectrpc/connect";
+import {
+  GetUsageRequestSchema,
+  UsageCopyService,
+  UsageService,
+} from "../../../proto/gen/hypercore/v1/usage_pb.ts";
+import { Cached, sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
+import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
+import { type ClientApi, clientApi, type PeerApi, peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { scopeOf, slotHolder } from "../../rpc/principal.ts";
+import { all, rules } from "../../rpc/scope.ts";
+import type { NodeContext } from "../../subsystem.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import { ProofLogs, PROOFS_DIR } from "../proof/log.ts";
+import type { ProofRecorder } from "../proof/recorder.ts";
+import { ClusterUsage } from "./cluster_usage.ts";
+import { copyService, sendCopies } from "./copies.ts";
+import { Meter } from "./meter.ts";
+import type { NameOwners } from "./owners.ts";
+import { measureTraffic, measureVolumes, nameOfWorkload, type UsageSources } from "./sources.ts";
+import { UsageStore } from "./store.ts";
+
+/** Name of the directory with the signed sums, in the data directory. */
+const USAGE_DIR = "usage";
+/**
+ * Interval at which network counters are read, and volumes that are due are measured, in milliseconds. A
+ * shorter `--proof-interval` replaces it.
+ */
+const MEASURE_INTERVAL_MS = 60_000;
+/** Number of those intervals after which a node writes its sums and sends them to another node. */
+const MEASURES_PER_SEND = 5;
+/** Maximum number of concurrent calls that read usage. Further calls get `resource_exhausted`. */
+const MAX_USAGE_CALLS = 8;
+
+export interface UsageOptions extends Omit<UsageSources, "log"> {
+  identity: NodeIdentity;
+  cluster: Pick<ClusterSubsystem, "core" | "network" | "records" | "members">;
+  recorder: Pick<ProofRecorder, "settled">;
+  owners: NameOwners;
+}
+
+/** Counts this node's usage, and serves the usage of the cluster. */
+export class NodeUsage implements Feature {
+  readonly clientApis: readonly ClientApi[];
+  readonly peerApis: readonly PeerApi[];
+  readonly #node: NodeContext;
+  readonly #options: UsageOptions & UsageSources;
+  readonly #local: Cached<{ store: UsageStore; meter: Meter }>;
+  readonly #closing = new AbortController();
+  #loops: Promise<void>[] = [];
+
+  constructor(node: NodeContext, options: UsageOptions) {
+    const { nodeId, log } = node;
+    const { core, network, records, members: { enrolled } } = options.cluster;
+    this.#node = node;
+    this.#options = { ...options, log };
+    const { owners } = options;
+    this.#local = new Cached(() => this.#open());
+    const copies = copyService(nodeId, () => this.#local.get());
+    const own = createClient(
+      UsageCopyService,
+      createRouterTransport((router) => router.service(UsageCopyService, copies)),
+    );
+    const usage = new ClusterUsage({
+      core,
+      members: () =>
+        enrolled.everyone.map((each) => ({ ...each, endedMs: records.get(DENIED_PREFIX + each.id)?.atMs })),
+      client: (id) => id === nodeId ? own : network.client(UsageCopyService, id),
+      owners,
+      nowMs: Date.now,
+    });
+    const slots = new Slots("calls for usage", MAX_USAGE_CALLS);
+    this.clientApis = [clientApi(UsageService, {
+      methods: {
+        async get(request, context) {
+          using _slot = slots.take(slotHolder(context));
+          return await usage.totals(request, { scope: scopeOf(context), signal: context.signal });
+        },
+      },
+      access: { get: { role: "read", scope: "request" } },
+      fields: [rules(GetUsageRequestSchema, {
+        name: ({ name }, scope) => void (name !== "" && scope.requireName("show the usage of", name)),
+        ...all("free", "sinceMs untilMs"),
+      })],
+    })];
+    this.peerApis = [peerApi(UsageCopyService, { methods: copies })];
+  }
+
+  start(): void {
+    const { signal } = this.#closing;
+    const sources = { ...this.#options, signal };
+    const intervalMs = Math.min(MEASURE_INTERVAL_MS, this.#node.config.proofIntervalMs);
+    this.#loops = [
+      this.#repeat(MEASURES_PER_SEND * intervalMs, async () => {
+        const { store, meter } = await this.#local.get();
+        await store.sweep(Date.now());
+        await meter.save();
+        await this.#send(signal);
+      }),
+      ...[measureTraffic, measureVolumes].map((measure) =>
+        this.#repeat(intervalMs, async () => await measure((await this.#local.get()).meter, sources))
+      ),
+    ];
+  }
+
+  /**
+   * Sends this node's last sums, and its copies, to the nodes that remain after its removal. Returns false if
+   * their releases cannot store usage.
+   */
+  async handOver(signal: AbortSignal): Promise<boolean> {
+    await this.#options.recorder.settled();
+    await (await this.#local.get()).meter.save({ isLast: true });
+    return await this.#send(signal);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    if (this.#loops.length === 0) return;
+    await Promise.all(this.#loops);
+    // The proof logs of removed workloads may have expired when the agent starts again.
+    await this.#local.get().then(({ meter }) => meter.save({ ifChanged: true })).catch((error) => {
+      this.#node.log.warn("cannot store the sums of usage", { error: reasonOf(error) });
+    });
+  }
+
+  async #open(): Promise<{ store: UsageStore; meter: Meter }> {
+    const { config: { dataDir, nodeName, proofIntervalMs }, startedMs, log } = this.#node;
+    const store = await UsageStore.open(`${dataDir}/${USAGE_DIR}`, { log });
+    const meter = await Meter.open({
+      path: `${dataDir}/${USAGE_DIR}/meter.json`,
+      identity: this.#options.identity,
+      nodeName,
+      logs: new ProofLogs({ dir: `${dataDir}/${PROOFS_DIR}`, log }),
+      store,
+      owners: this.#options.owners,
+      nameOf: (id) => nameOfWorkload(this.#options, id),
+      proofIntervalMs,
+      startedMs,
+      nowMs: Date.now,
+      log,
+    });
+    return { store, meter };
+  }
+
+  async #send(signal: AbortSignal): Promise<boolean> {
+    const { core, network } = this.#options.cluster;
+    const { store } = await this.#local.get();
+    return await sendCopies({ nodeId: this.#node.nodeId, store, nodes: core.nodes(), network, signal });
+  }
+
+  /** Runs `work` now and after each interval, until the agent stops. Never rejects. */
+  async #repeat(intervalMs: number, work: () => Promise<void>): Promise<void> {
+    const { signal } = this.#closing;
+    const report = (error: unknown) => {
+      if (!signal.aborted) this.#node.log.warn("cannot count or copy usage", { error: reasonOf(error) });
+    };
+    while (!signal.aborted) {
+      await work().catch(report);
+      await sleep(intervalMs, signal).catch(report);
+    }
+  }
+}

@@ -8,14 +8,31 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addLocalOptions, clientCommand, jsonOption, parsed, workloadCommand } from "../../options/mod.ts";
+import { parsePointInTime } from "../../parse/duration.ts";
 import { parseInteger, parseWorkloadId } from "../../parse/values.ts";
 
 /** Maximum value of `--last` in `hypercore proof show`. */
 const MAX_PROOFS = 4_096;
 
-/** Adds the commands for proofs and beacons. */
+/** Adds the commands for proofs, usage and beacons. */
 export function addTrustCommands(program: Command, io: Io, finish: Finish): void {
   addProofCommands(program, io, finish);
+  clientCommand(program, "usage")
+    .description("show the running time, CPU, memory, volumes and traffic of each application in a period")
+    .argument("[app]", "name of an application or a single workload (default: all)")
+    .addOption(
+      parsed(
+        "--since <time>",
+        "start of the period, as a time or as a duration ago such as 7d (default: the start of the month in UTC)",
+        parsePointInTime,
+      ),
+    )
+    .addOption(parsed("--until <time>", "end of the period (default: now)", parsePointInTime))
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { usage } = await import("./usage.ts");
+      finish(await usage(name, options, io));
+    });
   clientCommand(program, "beacon")
     .description("show each node's beacon: the latency, price and reputation that placement policies can use")
     .addOption(jsonOption())

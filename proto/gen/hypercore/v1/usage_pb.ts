@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/usage.proto.
  */
 export const file_hypercore_v1_usage: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSJDCg9HZXRVc2FnZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIQCghzaW5jZV9tcxgCIAEoARIQCgh1bnRpbF9tcxgDIAEoASKAAQoQR2V0VXNhZ2VSZXNwb25zZRIQCghzaW5jZV9tcxgBIAEoARIQCgh1bnRpbF9tcxgCIAEoARIiCgV1c2FnZRgDIAMoCzITLmh5cGVyY29yZS52MS5Vc2FnZRIkCgRnYXBzGAQgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlR2FwIsQBCgVVc2FnZRIMCgRuYW1lGAEgASgJEhYKDm93bmVkX3NpbmNlX21zGAIgASgBEhcKD3J1bm5pbmdfc2Vjb25kcxgDIAEoARITCgtjcHVfc2Vjb25kcxgEIAEoARIYChBtZW1vcnlfZ2liX2hvdXJzGAUgASgBEhgKEHZvbHVtZV9naWJfaG91cnMYBiABKAESGAoQbmV0d29ya19pbl9ieXRlcxgHIAEoARIZChFuZXR3b3JrX291dF9ieXRlcxgIIAEoASJdCghVc2FnZUdhcBIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIc2luY2VfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESDgoGcmVhc29uGAUgASgJIosBCghVc2FnZURheRIPCgdub2RlX2lkGAEgASgJEhEKCW5vZGVfbmFtZRgCIAEoCRIOCgZkYXlfbXMYAyABKAESEAoIZmlyc3RfbXMYBCABKAESFAoMd2FzX3VwZ3JhZGVkGAUgASgIEhIKCndyaXR0ZW5fbXMYBiABKAESDwoHaXNfbGFzdBgHIAEoCCInChRMaXN0VXNhZ2VEYXlzUmVxdWVzdBIPCgdyZWZyZXNoGAEgASgIIj0KFUxpc3RVc2FnZURheXNSZXNwb25zZRIkCgRkYXlzGAEgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5IkcKEFJlYWRVc2FnZVJlcXVlc3QSJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRINCgVuYW1lcxgCIAEoCSJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMlQKDFVzYWdlU2VydmljZRJECgNHZXQSHS5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVzcG9uc2Uy8AEKEFVzYWdlQ29weVNlcnZpY2USUwoITGlzdERheXMSIi5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEkEKBFJlYWQSHi5oeXBlcmNvcmUudjEuUmVhZFVzYWdlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQwARJECgVTdG9yZRIXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQaIC5oeXBlcmNvcmUudjEuU3RvcmVVc2FnZVJlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSJDCg9HZXRVc2FnZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIQCghzaW5jZV9tcxgCIAEoARIQCgh1bnRpbF9tcxgDIAEoASKAAQoQR2V0VXNhZ2VSZXNwb25zZRIQCghzaW5jZV9tcxgBIAEoARIQCgh1bnRpbF9tcxgCIAEoARIiCgV1c2FnZRgDIAMoCzITLmh5cGVyY29yZS52MS5Vc2FnZRIkCgRnYXBzGAQgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlR2FwIsQBCgVVc2FnZRIMCgRuYW1lGAEgASgJEhYKDm93bmVkX3NpbmNlX21zGAIgASgBEhcKD3J1bm5pbmdfc2Vjb25kcxgDIAEoARITCgtjcHVfc2Vjb25kcxgEIAEoARIYChBtZW1vcnlfZ2liX2hvdXJzGAUgASgBEhgKEHZvbHVtZV9naWJfaG91cnMYBiABKAESGAoQbmV0d29ya19pbl9ieXRlcxgHIAEoARIZChFuZXR3b3JrX291dF9ieXRlcxgIIAEoASJdCghVc2FnZUdhcBIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIc2luY2VfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESDgoGcmVhc29uGAUgASgJIp8BCghVc2FnZURheRIPCgdub2RlX2lkGAEgASgJEhEKCW5vZGVfbmFtZRgCIAEoCRIOCgZkYXlfbXMYAyABKAESEAoIZmlyc3RfbXMYBCABKAESFAoMd2FzX3VwZ3JhZGVkGAUgASgIEhIKCndyaXR0ZW5fbXMYBiABKAESDwoHaXNfbGFzdBgHIAEoCBISCgpjb3VudGVkX21zGAggASgBIicKFExpc3RVc2FnZURheXNSZXF1ZXN0Eg8KB3JlZnJlc2gYASABKAgiZQoVTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDwoHcHJvYmxlbRgCIAEoCRIVCg1rZWVwc19mcm9tX21zGAMgASgBIkcKEFJlYWRVc2FnZVJlcXVlc3QSJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRINCgVuYW1lcxgCIAEoCSJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMlQKDFVzYWdlU2VydmljZRJECgNHZXQSHS5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVzcG9uc2Uy8AEKEFVzYWdlQ29weVNlcnZpY2USUwoITGlzdERheXMSIi5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEkEKBFJlYWQSHi5oeXBlcmNvcmUudjEuUmVhZFVzYWdlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQwARJECgVTdG9yZRIXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQaIC5oeXBlcmNvcmUudjEuU3RvcmVVc2FnZVJlc3BvbnNlKAFiBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.GetUsageRequest
@@ -238,6 +238,13 @@ export type UsageDay = Message<"hypercore.v1.UsageDay"> & {
    * @generated from field: bool is_last = 7;
    */
   isLast: boolean;
+
+  /**
+   * Until when the sums are complete. A running workload is counted up to its newest proof.
+   *
+   * @generated from field: double counted_ms = 8;
+   */
+  countedMs: number;
 };
 
 /**
@@ -274,6 +281,20 @@ export type ListUsageDaysResponse = Message<"hypercore.v1.ListUsageDaysResponse"
    * @generated from field: repeated hypercore.v1.UsageDay days = 1;
    */
   days: UsageDay[];
+
+  /**
+   * Why the node could not add its newest proofs; empty if it could.
+   *
+   * @generated from field: string problem = 2;
+   */
+  problem: string;
+
+  /**
+   * The node has no room for days before this time, in milliseconds since the epoch.
+   *
+   * @generated from field: double keeps_from_ms = 3;
+   */
+  keepsFromMs: number;
 };
 
 /**
@@ -357,7 +378,7 @@ export const StoreUsageResponseSchema: GenMessage<StoreUsageResponse> = /*@__PUR
 
 /**
  * What applications and single workloads have used in the last 90 days, from the hourly sums that each node
- * signs.
+ * signs. Implemented in agent/trust/usage/mod.ts.
  *
  * @generated from service hypercore.v1.UsageService
  */

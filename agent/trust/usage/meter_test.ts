@@ -1,0 +1,264 @@
+import assert from "node:assert/strict";
+import { silentLog as log } from "../../../runtime/lib/log.ts";
+import { memoryIdentity } from "../beacon/testing.ts";
+import type { ProofBody } from "../proof/body.ts";
+import { signBody } from "../proof/entry.ts";
+import { ProofLogs } from "../proof/log.ts";
+import { firstBody } from "../proof/testing.ts";
+import { gapsOf } from "./gaps.ts";
+import { Ledger, MAX_NAMES_PER_DAY, OTHER_NAMES } from "./ledger.ts";
+import { Meter } from "./meter.ts";
+import { usageName } from "./proof_cursor.ts";
+import { DAY_MS, HOUR_MS, readUsage, RETENTION_MS, type UsageBody } from "./record.ts";
+import { UsageStore } from "./store.ts";
+import { UsageTotals } from "./totals.ts";
+
+const DAY = Date.UTC(2027, 0, 5);
+const GIB = 2 ** 30;
+const ALWAYS = { sinceMs: 0, untilMs: DAY + 1_000 * DAY_MS };
+
+/** A node's proof logs and meter in a temporary directory, with a clock that the test sets. */
+class Bench implements Disposable {
+  readonly dir = Deno.makeTempDirSync();
+  readonly identity = memoryIdentity();
+  readonly logs = new ProofLogs({ dir: `${this.dir}/proofs`, log });
+  nowMs = DAY;
+  purgedMs = Infinity;
+  store!: UsageStore;
+  meter!: Meter;
+
+  /** Starts an agent. Whatever the previous one has not saved is lost, as in a crash. */
+  async start(maxBytes?: number): Promise<this> {
+    this.store = await UsageStore.open(`${this.dir}/usage`, { log, maxBytes });
+    this.meter = await Meter.open({
+      path: `${this.dir}/usage/meter.json`,
+      identity: this.identity,
+      nodeName: "n1",
+      logs: this.logs,
+      store: this.store,
+      owners: { ownedSinceMs: (_name, atMs = Infinity) => atMs >= this.purgedMs ? this.purgedMs : 0 },
+      nameOf: (id) => id === "live" ? "shop" : undefined,
+      proofIntervalMs: 60_000,
+      startedMs: this.nowMs,
+      nowMs: () => this.nowMs,
+      log,
+    });
+    return this;
+  }
+
+  /** Appends a proof of a run that has used half a CPU and 1 GiB since `startedMs`. */
+  async prove(
+    name: string,
+    { startedMs = DAY, ...fields }: Partial<ProofBody> & { startedMs?: number } = {},
+  ) {
+    const proofs = await this.logs.open(name.replace("/", "-"));
+    const wall_ms = this.nowMs - startedMs;
+    const body = firstBody(this.identity.nodeId, {
+      kind: "interval",
+      seq: (proofs.tail?.body.seq ?? 0) + 1,
+      at_ms: this.nowMs,
+      started_at_ms: startedMs,
+      wall_ms,
+      cpu_us: wall_ms * 500,
+      memory_bytes: GIB,
+      ...fields,
+    });
+    await proofs.append({ ...signBody(body, this.identity), ...(!proofs.tail && { spec: { name } }) }, this);
+  }
+
+  /** Saves, and returns the verified records, oldest first. */
+  async bodies(isWanted?: (name: string) => boolean): Promise<UsageBody[]> {
+    await this.meter.save();
+    const days = this.store.days().sort((a, b) => a.dayMs - b.dayMs);
+    const parts = await Promise.all(days.map((day) => Array.fromAsync(this.store.read(day, isWanted))));
+    return parts.flat().flatMap(({ records }) => records).map((line) => {
+      const read = readUsage(line);
+      assert.ok("record" in read, JSON.stringify(read));
+      return read.record.body;
+    });
+  }
+
+  async totals(period = ALWAYS) {
+    const totals = new UsageTotals(period);
+    for (const body of await this.bodies()) totals.add(body);
+    return totals.list();
+  }
+
+  [Symbol.dispose](): void {
+    Deno.removeSync(this.dir, { recursive: true });
+  }
+}
+
+Deno.test("usage is spread over hours and days, and added up by application", async () => {
+  using bench = await new Bench().start();
+  bench.nowMs = DAY + 26 * HOUR_MS;
+  for (const name of ["shop/web.1", "shop/db.1", "blog"]) await bench.prove(name);
+  const figures = (await bench.totals()).map((each) => [each.name, each.cpuSeconds, each.memoryGibHours]);
+  assert.deepEqual(figures, [["blog", 13 * 3_600, 26], ["shop", 26 * 3_600, 52]]);
+  const midnight = await bench.totals({ sinceMs: DAY + 23 * HOUR_MS, untilMs: DAY + 25 * HOUR_MS });
+  assert.deepEqual(midnight.map(({ runningSeconds }) => runningSeconds), [7_200, 14_400]);
+  const links = (await bench.bodies((name) => name === "shop")).map((each) => [each.name, each.prev_day_ms]);
+  assert.deepEqual(links, [["shop", 0], ["shop", DAY]]);
+});
+
+Deno.test("crashes, restarts and lost state count nothing twice and lose nothing", async () => {
+  for (const seed of [1, 2]) {
+    let state = seed;
+    const random = (limit: number) => (state = state * 48_271 % 2_147_483_647) % limit;
+    using bench = await new Bench().start();
+    await bench.meter.save();
+    let run = { generation: 1, startedMs: DAY };
+    for (let step = 0; step < 25; step++) {
+      bench.nowMs += 1 + random(3 * HOUR_MS);
+      await bench.prove("shop/web.1", run);
+      if (random(4) === 0) run = { generation: run.generation + 1, startedMs: bench.nowMs };
+      if (random(3) === 0) await bench.meter.save();
+      if (random(3) === 0) await bench.start();
+    }
+    bench.nowMs += 1_000;
+    await bench.prove("shop/web.1", run);
+    const expected = [(bench.nowMs - DAY) / 1_000, (bench.nowMs - DAY) / 2_000];
+    const figures = async () =>
+      (await bench.totals()).flatMap((each) => [each.runningSeconds, each.cpuSeconds]);
+    bench.nowMs += 1;
+    assert.deepEqual(await figures(), expected, `seed ${seed}`);
+    await Deno.writeTextFile(`${bench.dir}/usage/meter.json`, "{");
+    await bench.start();
+    assert.deepEqual(await figures(), expected, `seed ${seed}, without the state`);
+  }
+});
+
+Deno.test("a suspended microVM uses no time and no memory", async () => {
+  using bench = await new Bench().start();
+  for (const fields of [{}, { measured: "last" }, { kind: "resume" }, {}] as const) {
+    bench.nowMs += HOUR_MS;
+    await bench.prove("vm", fields);
+  }
+  assert.deepEqual((await bench.totals()).map((each) => [each.runningSeconds, each.memoryGibHours]), [[
+    10_800,
+    3,
+  ]]);
+});
+
+Deno.test("the time before an upgrade is not counted, and is a gap", async () => {
+  using bench = new Bench();
+  bench.nowMs += HOUR_MS;
+  await bench.prove("blog");
+  bench.nowMs += 1;
+  await bench.start();
+  bench.nowMs = DAY + 2 * HOUR_MS;
+  await bench.prove("blog");
+  assert.equal((await bench.totals())[0].runningSeconds, 3_600);
+  const gaps = gapsOf({ id: "1", name: "n1", days: bench.store.days() }, {
+    period: ALWAYS,
+    nowMs: bench.nowMs,
+  });
+  assert.deepEqual(gaps.map(({ untilMs }) => untilMs), [DAY + HOUR_MS + 1]);
+});
+
+Deno.test("missing days and the time after a node's last sums are gaps", async () => {
+  using bench = await new Bench().start();
+  bench.nowMs += 3.5 * DAY_MS;
+  await bench.meter.save();
+  const days = bench.store.days();
+  const gaps = (node: Partial<Parameters<typeof gapsOf>[0]>) =>
+    gapsOf({ id: "1", name: "n1", days, ...node }, { period: ALWAYS, nowMs: DAY + 5 * DAY_MS })
+      .map(({ sinceMs, untilMs }) => [sinceMs, untilMs]);
+  assert.deepEqual(gaps({}), []);
+  assert.deepEqual(gaps({ days: [days[0], days[3]] }), [[DAY + DAY_MS, DAY + 3 * DAY_MS]]);
+  const lost = { problem: "it is lost", endedMs: DAY + 4 * DAY_MS };
+  assert.deepEqual(gaps(lost), [[bench.nowMs - 60_000, lost.endedMs]]);
+  await bench.meter.save({ isLast: true });
+  assert.deepEqual(gaps({ ...lost, days: bench.store.days() }), []);
+});
+
+Deno.test("two owners of a name in one hour have separate records", async () => {
+  using bench = await new Bench().start();
+  bench.purgedMs = DAY + 10_000;
+  bench.nowMs = DAY + 9_000;
+  await bench.prove("shop/web.1");
+  bench.nowMs = DAY + 15_000;
+  await bench.prove("shop/web.1", { generation: 2, startedMs: DAY + 11_000 });
+  const figures = (await bench.totals()).map((each) => [each.ownedSinceMs, each.runningSeconds]);
+  assert.deepEqual(figures, [[0, 9], [bench.purgedMs, 4]]);
+});
+
+Deno.test("a volume counts once in each hour, also if two nodes report it", async () => {
+  using bench = await new Bench().start();
+  let measured = 0;
+  const count = (bytes: number | undefined) =>
+    bench.meter.countVolumes([{
+      id: "v",
+      name: "shop",
+      measure: () => (measured++, Promise.resolve(bytes)),
+    }]);
+  await count(GIB);
+  await count(5 * GIB);
+  assert.equal(measured, 1);
+  bench.nowMs += 3 * HOUR_MS; // The agent was down for two hours.
+  await count(2 * GIB);
+  bench.nowMs += HOUR_MS;
+  await count(undefined);
+  const [body] = await bench.bodies();
+  const totals = new UsageTotals(ALWAYS);
+  for (const node of ["n1", "n2"]) totals.add({ ...body, node });
+  assert.equal(totals.list()[0].volumeGibHours, 1 + 1 + 1 + 2 + 2);
+});
+
+Deno.test("traffic is counted across restarts of the agent and of the counters", async () => {
+  using bench = await new Bench().start();
+  const count = (bytes: number) =>
+    bench.meter.countTraffic([
+      { id: "live", startedAtMs: DAY, traffic: { networkInBytes: bytes, networkOutBytes: 2 * bytes } },
+    ]);
+  await count(100);
+  await bench.meter.save();
+  await count(150);
+  await bench.start();
+  await count(200);
+  await count(30);
+  assert.deepEqual((await bench.totals()).map((each) => [each.networkInBytes, each.networkOutBytes]), [[
+    230,
+    460,
+  ]]);
+});
+
+Deno.test("a clock that is set back to a closed day loses no usage", async () => {
+  using bench = await new Bench().start();
+  bench.nowMs += HOUR_MS;
+  await bench.prove("blog");
+  bench.nowMs += 2 * DAY_MS;
+  await bench.meter.save();
+  bench.nowMs = DAY + 2 * HOUR_MS;
+  await bench.prove("blog");
+  assert.equal((await bench.totals({ sinceMs: DAY, untilMs: DAY + DAY_MS }))[0].runningSeconds, 7_200);
+});
+
+Deno.test("days are deleted after 90 days, and the oldest beyond the size limit", async () => {
+  using bench = await new Bench().start();
+  bench.nowMs += 3 * DAY_MS;
+  await bench.meter.save();
+  const kept = () => bench.store.days().map(({ dayMs }) => (dayMs - DAY) / DAY_MS).sort();
+  await bench.store.sweep(DAY + RETENTION_MS + DAY_MS);
+  assert.deepEqual(kept(), [1, 2, 3]);
+  await bench.start(600);
+  await bench.store.sweep(bench.nowMs);
+  assert.deepEqual([kept(), bench.store.keepsFromMs], [[3], DAY + 3 * DAY_MS]);
+});
+
+Deno.test("names beyond the limit of a day are added up together", () => {
+  const ledger = new Ledger("n1", { openFromMs: DAY, open: [], lastDays: [] });
+  for (let i = 0; i < MAX_NAMES_PER_DAY + 2; i++) {
+    ledger.add({ name: `w${i}`, ownedSinceMs: 0 }, { fromMs: DAY, cpu_us: 1 });
+  }
+  const { name, cpu_us } = ledger.bodiesOf(DAY).at(-1)!;
+  assert.deepEqual([name, cpu_us[0]], [OTHER_NAMES, 2]);
+});
+
+Deno.test("a workload is counted for its application, schedule, name or id", () => {
+  assert.equal(usageName("0a", { name: "shop/shop-web-run-0a1b2c" }), "shop");
+  assert.equal(usageName("0a", { name: "report-202701051730", schedule: "5c" }), "report");
+  assert.equal(usageName("0a", { name: "", schedule: "5c" }), "5c");
+  assert.equal(usageName("0a", { name: "acme-202701051730" }), "acme-202701051730");
+  assert.equal(usageName("0a"), "0a");
+});

@@ -1,0 +1,161 @@
+import { Buffer } from "node:buffer";
+import { open } from "node:fs/promises";
+import { fromJson, toJson } from "@bufbuild/protobuf";
+import { type UsageDay, UsageDaySchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { DAY_MS, RETENTION_MS } from "./record.ts";
+
+/** Maximum total size of the signed sums on a node, with its copies, in bytes. The oldest days are deleted first. */
+export const MAX_USAGE_BYTES = 1 << 30;
+/** Size beyond which the records of a day are read and sent in several parts, in bytes. */
+const PART_BYTES = 256 << 10;
+/** Maximum length of the first line of a file, in bytes. */
+const HEAD_BYTES = 4_096;
+const SUFFIX = ".jsonl";
+
+/** The signed records of one node and day. `identity` is as in {@linkcode DayPart}. */
+export interface DayContent {
+  identity: string;
+  records: readonly { name: string; line: string }[];
+}
+
+/** Some of the records of one node and day; see `UsagePart` in usage.proto. */
+export interface DayPart {
+  day: UsageDay;
+  identity: string;
+  records: string[];
+}
+
+/** Returns the key that identifies the sums of one node for one day. */
+export function dayKey({ nodeId, dayMs }: Pick<UsageDay, "nodeId" | "dayMs">): string {
+  return `${new Date(dayMs).toISOString().slice(0, 10)}_${nodeId}`;
+}
+
+/**
+ * The signed sums on this node's disk: its own, and copies from other nodes. Each node and day has a file. Its
+ * first line describes the day, and its second line lists the name and length of each record that follows. So
+ * the records of one name are read without the others.
+ */
+export class UsageStore {
+  /** Start of the oldest day that there is room for; 0 until {@linkcode MAX_USAGE_BYTES} has been reached. */
+  keepsFromMs = 0;
+  readonly #dir: string;
+  readonly #maxBytes: number;
+  readonly #files = new Map<string, { day: UsageDay; bytes: number }>();
+  readonly #writing = new Semaphore(1);
+
+  private constructor(dir: string, maxBytes: number) {
+    this.#dir = dir;
+    this.#maxBytes = maxBytes;
+  }
+
+  /** Opens or creates the store. A damaged file is left out, and its day then counts as missing. */
+  static async open(dir: string, options: { log: Log; maxBytes?: number }): Promise<UsageStore> {
+    const store = new UsageStore(dir, options.maxBytes ?? MAX_USAGE_BYTES);
+    await makeDirectory(dir, { mode: 0o700 });
+    for await (const { name } of Deno.readDir(dir)) {
+      if (!name.endsWith(SUFFIX)) continue;
+      try {
+        await using file = await open(`${dir}/${name}`);
+        const { day } = await readHead(file);
+        store.#files.set(dayKey(day), { day, bytes: (await file.stat()).size });
+      } catch (error) {
+        options.log.warn("cannot read a file with sums of usage", { name, error: reasonOf(error) });
+      }
+    }
+    return store;
+  }
+
+  days(): UsageDay[] {
+    return Array.from(this.#files.values(), ({ day }) => day);
+  }
+
+  find(day: Pick<UsageDay, "nodeId" | "dayMs">): UsageDay | undefined {
+    return this.#files.get(dayKey(day))?.day;
+  }
+
+  /** Stores the records of a day in place of the earlier ones. Resolves when they are on disk. */
+  async write(day: UsageDay, { identity, records }: DayContent): Promise<void> {
+    const index = JSON.stringify({
+      identity,
+      records: records.map(({ name, line }) => [name, Buffer.byteLength(line) + 1]),
+    });
+    const head = JSON.stringify({
+      day: toJson(UsageDaySchema, day),
+      indexBytes: Buffer.byteLength(index) + 1,
+    });
+    const bytes = Buffer.from([head, index, ...records.map(({ line }) => line), ""].join("\n"));
+    using _permit = await this.#writing.acquire();
+    await writeAtomically(this.#path(day), bytes, { draft: `${this.#dir}/draft` });
+    this.#files.set(dayKey(day), { day, bytes: bytes.length });
+  }
+
+  /** Yields the records of a day whose names are wanted, in at least one part. Throws if the day is missing. */
+  async *read(
+    wanted: Pick<UsageDay, "nodeId" | "dayMs">,
+    isWanted: (name: string) => boolean = () => true,
+  ): AsyncGenerator<DayPart> {
+    await using file = await open(this.#path(wanted));
+    const { day, headBytes, indexBytes } = await readHead(file);
+    const index: { identity: string; records: [string, number][] } = JSON.parse(
+      await readText(file, { at: headBytes, bytes: indexBytes }),
+    );
+    const ranges: Range[] = [];
+    let at = headBytes + indexBytes;
+    for (const [name, bytes] of index.records) {
+      const last = ranges.at(-1);
+      const follows = last !== undefined && last.at + last.bytes === at && last.bytes < PART_BYTES;
+      if (isWanted(name) && follows) last.bytes += bytes;
+      else if (isWanted(name)) ranges.push({ at, bytes });
+      at += bytes;
+    }
+    if (ranges.length === 0) yield { day, identity: index.identity, records: [] };
+    for (const range of ranges) {
+      yield {
+        day,
+        identity: index.identity,
+        records: (await readText(file, range)).slice(0, -1).split("\n"),
+      };
+    }
+  }
+
+  /** Deletes the days that have expired, and the oldest days beyond the size limit. */
+  async sweep(nowMs: number): Promise<void> {
+    using _permit = await this.#writing.acquire();
+    let totalBytes = 0;
+    for (const { day, bytes } of [...this.#files.values()].sort((a, b) => b.day.dayMs - a.day.dayMs)) {
+      totalBytes += bytes;
+      if (totalBytes > this.#maxBytes) this.keepsFromMs = Math.max(this.keepsFromMs, day.dayMs + DAY_MS);
+      else if (day.dayMs + DAY_MS > nowMs - RETENTION_MS) continue;
+      await Deno.remove(this.#path(day)).catch(ignoreMissing);
+      this.#files.delete(dayKey(day));
+    }
+  }
+
+  #path(day: Pick<UsageDay, "nodeId" | "dayMs">): string {
+    return `${this.#dir}/${encodeURIComponent(dayKey(day))}${SUFFIX}`;
+  }
+}
+
+type OpenFile = Awaited<ReturnType<typeof open>>;
+
+interface Range {
+  at: number;
+  bytes: number;
+}
+
+async function readHead(file: OpenFile): Promise<{ day: UsageDay; headBytes: number; indexBytes: number }> {
+  const { buffer } = await file.read(Buffer.alloc(HEAD_BYTES), 0, HEAD_BYTES, 0);
+  const headBytes = buffer.indexOf("\n") + 1;
+  const { day, indexBytes } = JSON.parse(buffer.toString("utf8", 0, headBytes));
+  return { day: fromJson(UsageDaySchema, day, { ignoreUnknownFields: true }), headBytes, indexBytes };
+}
+
+async function readText(file: OpenFile, { at, bytes }: Range): Promise<string> {
+  const { buffer, bytesRead } = await file.read(Buffer.alloc(bytes), 0, bytes, at);
+  if (bytesRead < bytes) throw new Error("a file with sums of usage is cut off");
+  return buffer.toString();
+}
