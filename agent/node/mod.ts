@@ -226,6 +226,7 @@ export async function startNode(
     ports,
     storage,
     scheduling,
+    usage: trust.usage,
     addresses,
     later,
   });

@@ -28,6 +28,7 @@ import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
+import type { NodeUsage } from "../trust/usage/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";
@@ -62,6 +63,7 @@ export interface OperationsOptions
   network: Pick<NetworkSubsystem, "discovery" | "tunnel" | "domains" | "certificates">;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  usage: NodeUsage;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
 }
 
@@ -234,6 +236,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
       scheduling,
       snapshots,
       revocation,
+      usage: options.usage,
       stop,
       log,
     }),

@@ -12,6 +12,7 @@ import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
 import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/ends.ts";
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
+import { UnfinishedPurges } from "../../agent/operations/purge/unfinished_purges.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { ImageVersionRecords } from "../../agent/scheduling/apps/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
@@ -138,6 +139,7 @@ async function addDirectories(records: RecordStore, nodeId: string): Promise<voi
 }
 
 async function addOperations(records: RecordStore): Promise<void> {
+  await new UnfinishedPurges(records).begin("gone-*");
   await new NameOwners(records).end("acme-*", AT_MS);
   const alerts = new AlertRecords(records);
   await alerts.setWebhook(create(WebhookSchema, { url: "https://chat.example.com/hook", afterSeconds: 60 }));

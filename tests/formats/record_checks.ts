@@ -9,6 +9,7 @@ import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
 import { RequestRecords, type RequestRecordsOptions } from "../../agent/cluster/state/request_records.ts";
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
 import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
+import { UnfinishedPurges } from "../../agent/operations/purge/unfinished_purges.ts";
 import { NameOwners } from "../../agent/trust/usage/owners.ts";
 import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
 import { Closure } from "../../proto/gen/hypercore/v1/port_access_pb.ts";
@@ -69,6 +70,9 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   "tunnel"(records) {
     const end = parseTunnelEndpoint(records.get(TUNNEL_PREFIX + idOf(records, "n1"))!);
     has(end, { kind: "wireguard", host: "192.0.2.1", port: 51_820 });
+  },
+  "scope-purge"(records) {
+    assert.deepEqual(new UnfinishedPurges(records).list(), ["gone-*"]);
   },
   "name-owner"(records) {
     assert.equal(new NameOwners(records).ownedSinceMs("acme-shop"), AT_MS);

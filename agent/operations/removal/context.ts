@@ -8,6 +8,7 @@ import type { OnBehalf } from "../../rpc/principal.ts";
 import type { SchedulingSubsystem } from "../../scheduling/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import type { StorageSubsystem } from "../../storage/mod.ts";
+import type { NodeUsage } from "../../trust/usage/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Revocation } from "../admin/revocation.ts";
 import type { Snapshots } from "../loss/snapshots.ts";
@@ -31,6 +32,7 @@ export interface RemovalContext {
   scheduling: SchedulingSubsystem;
   snapshots: Pick<Snapshots, "take">;
   revocation: Pick<Revocation, "revoke">;
+  usage: Pick<NodeUsage, "handOver">;
   /** Stops the agent. */
   stop: () => void;
   log: Log;

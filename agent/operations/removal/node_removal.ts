@@ -88,6 +88,7 @@ export class NodeRemoval {
       yield* this.#moveData();
       // A volume's primary lowers a default minimum if no other node can take this node's copy.
       yield* loweredSince(before, records);
+      yield* this.#moveUsage();
     } finally {
       // Release the cluster-wide lock on node removals now, because this node cannot release it after it has
       // left the cluster. Other removals still cannot start, because this node has announced that it is being
@@ -186,6 +187,13 @@ export class NodeRemoval {
       }
       yield* this.#await(() => this.#pendingRegisters());
     }
+  }
+
+  async *#moveUsage(): AsyncGenerator<string> {
+    const isSent = await this.#context.usage.handOver(this.#call.signal).catch((cause) => {
+      throw this.#refusal(`its sums of usage could not be sent to another node: ${reasonOf(cause)}`, { cause });
+    });
+    if (!isSent) yield "its sums of usage are not kept, because all other nodes run an earlier release";
   }
 
   async #moveBackups(volumeId: string): Promise<void> {
