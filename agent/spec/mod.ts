@@ -286,7 +286,12 @@ function parseJob({ attached, temporary, application, scheduleId }: Job, restart
   if (application !== "" && !NAME.test(application)) {
     throw invalid("job", application, "it is not a valid application name");
   }
-  return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }), ...(scheduleId !== "" && { scheduleId }) };
+  return {
+    isAttached: attached,
+    isTemporary: temporary,
+    ...(application !== "" && { application }),
+    ...(scheduleId !== "" && { scheduleId }),
+  };
 }
 
 /** Validates the labels of a workload. */

@@ -191,7 +191,9 @@ export class NodeRemoval {
 
   async *#moveUsage(): AsyncGenerator<string> {
     const isSent = await this.#context.usage.handOver(this.#call.signal).catch((cause) => {
-      throw this.#refusal(`its sums of usage could not be sent to another node: ${reasonOf(cause)}`, { cause });
+      throw this.#refusal(`its sums of usage could not be sent to another node: ${reasonOf(cause)}`, {
+        cause,
+      });
     });
     if (!isSent) yield "its sums of usage are not kept, because all other nodes run an earlier release";
   }
