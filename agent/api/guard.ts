@@ -4,6 +4,7 @@ import type { AccessRule } from "../rpc/access.ts";
 import type { CallLimits } from "./call_limits.ts";
 import type { OpenCall, OpenCalls } from "./open_calls.ts";
 import { ANYONE, hasRole, LOCAL, type Principal } from "../rpc/principal.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 
 /** Configuration of the API's authorization. */
 export interface GuardPolicy {
@@ -88,7 +89,7 @@ export interface Access {
 export function authorize(
   auth: AuthHeaders,
   policy: GuardPolicy,
-  rule: Pick<AccessRule, "role" | "scope" | "recorded">,
+  rule: Pick<AccessRule, "role" | "scope" | "needsDataRight" | "recorded">,
 ): Access {
   const foreign = foreignReason(auth, policy);
   if (foreign !== undefined) return { refusal: { kind: "foreign", reason: foreign } };
@@ -103,6 +104,12 @@ export function authorize(
   }
   if (scope !== undefined && rule.scope === undefined) {
     const reason = `Cannot handle the request: the token "${name}" can only use the workloads of "${scope}"`;
+    return { principal, refusal: { kind: "role", reason } };
+  }
+  if (scope !== undefined && rule.needsDataRight && !principal.managesData) {
+    const reason =
+      `Cannot handle the request: the token "${name}" has no right to secrets, backups and volume data; ` +
+      `an administrator can grant it with "${commandLine`hypercore token update ${name} --data`}"`;
     return { principal, refusal: { kind: "role", reason } };
   }
   const reason = policy.limits?.admit(principal, { isRecorded: rule.recorded !== undefined });

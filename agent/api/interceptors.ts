@@ -13,7 +13,6 @@ import { checkHostRole } from "../spec/host/host_privileges.ts";
 import { checkEntry, checkSpawn } from "../scheduling/apps/managed_directories/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
-import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 
 /** Rules of all methods that the API serves, by `callName`. */
 export type AccessTable = ReadonlyMap<string, MethodRule & { fields: FieldRules }>;
@@ -43,17 +42,9 @@ export function accessTable(apis: readonly ClientApi[]): AccessTable {
  */
 export function limitToScopes(table: AccessTable): Interceptor {
   return (next) => async (request) => {
-    const client = request.contextValues.get(CLIENT);
-    if (client?.scope === undefined) return await next(request);
-    const { scope, principal: { name, managesData } } = client;
-    const { fields, filter, needsDataRight } = table.get(callName(request.method))!;
-    if (needsDataRight && !managesData) {
-      throw new ConnectError(
-        `Cannot handle the request: the token "${name}" has no right to secrets, backups and volume data; ` +
-          `an administrator can grant it with "${commandLine`hypercore token update ${name} --data`}"`,
-        Code.PermissionDenied,
-      );
-    }
+    const scope = request.contextValues.get(CLIENT)?.scope;
+    if (scope === undefined) return await next(request);
+    const { fields, filter } = table.get(callName(request.method))!;
     const limit = (message: Message) =>
       limitRequest(message, { schema: request.method.input, fields, scope });
     if (!request.stream) limit(request.message);

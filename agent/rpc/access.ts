@@ -17,6 +17,8 @@ export interface AccessRule {
    * - `any`: the call concerns no workload, or its response is filtered.
    */
   scope?: "request" | "any";
+  /** Set if a client with a scope needs the right to its scope's secrets, backups and exports (`--data`). */
+  needsDataRight?: true;
 }
 
 /** Settings for recording the calls of a method in the audit log. */
@@ -39,8 +41,6 @@ export interface Recorded {
 export interface MethodRule<Response = Message> extends AccessRule {
   /** Returns the part of a unary response that a client with a scope may see. */
   filter?(response: Response, scope: Scope): Response;
-  /** Set if a client with a scope needs the right to its scope's secrets, backups and exports (`--data`). */
-  needsDataRight?: true;
   /**
    * Set for a call that succeeds even if the node cannot reach a majority of the cluster. The client then
    * gets a warning, because a conflicting change on the other side of the partition could later override this
