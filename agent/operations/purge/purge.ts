@@ -20,7 +20,7 @@ import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { DirectoryRecords } from "../../scheduling/placement/directory_records.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
-import { isPurgeable } from "../../spec/purge.ts";
+import { isPurgeable } from "../../scheduling/apps/inventory/purgeable.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";

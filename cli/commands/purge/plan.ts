@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { isPurgeable } from "../../../agent/spec/purge.ts";
+import { isPurgeable } from "../../../agent/scheduling/apps/inventory/purgeable.ts";
 import type {
   Inventory,
   InventoryNode,

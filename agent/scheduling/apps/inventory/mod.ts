@@ -25,7 +25,7 @@ import { isNamedAfter, isWithin, ownerByName, setAsideFrom } from "../../../../r
 import type { EnrolledNodes } from "../../../cluster/members/enrolled_nodes.ts";
 import type { SecretRecords } from "../../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
-import { isPurgeable } from "../../../spec/purge.ts";
+import { isPurgeable } from "./purgeable.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
