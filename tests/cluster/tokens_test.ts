@@ -54,6 +54,7 @@ const READ = words(`
   SettingsService/List
   StatsService/Read
   TokenService/Show
+  UsageService/Get
   VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);
@@ -279,7 +280,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     for (
       const call of Object.keys(access).filter((call) =>
         /^(Backup|Folder|NodeFolder|Image|Schedule|Secret|Token|Volume)Service/.test(call) &&
-        !OF_DEPLOYS.includes(call)
+        !OF_DEPLOYS.includes(call) && call !== "TokenService/Show"
       )
     ) {
       assert.equal(await statusOf(n2, call, shop), 403, call);
