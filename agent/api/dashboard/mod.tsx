@@ -5,7 +5,7 @@
 import { type ComponentChildren, render } from "preact";
 import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hooks";
 import { Icon, type IconName } from "./components/icon.tsx";
-import { Notices } from "./components/action.tsx";
+import { ActionArea } from "./components/action.tsx";
 import type { Cluster } from "./cluster.ts";
 import { formatTime } from "./format.ts";
 import { Connection } from "./connection.ts";
@@ -133,7 +133,7 @@ function Frame(
         {status === "lost" && <LostBanner cluster={cluster} />}
         {status === "connecting" ? <p class="empty">Connecting…</p> : children}
       </main>
-      <Notices />
+      <ActionArea />
     </div>
   );
 }

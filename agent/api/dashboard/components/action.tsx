@@ -1,96 +1,147 @@
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
-import { reasonOf } from "../api.ts";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { type Action, actions, type Outcome, type RunOptions, useActions } from "./actions.ts";
 import { Icon, type IconName } from "./icon.tsx";
+import { Notices } from "./notices.tsx";
+import { type Preview, usePlan, type Values } from "./use_plan.ts";
 
-/** Maximum number of displayed progress messages. Older ones are removed. */
-const MAX_STEPS = 12;
-
-export interface ActionProps {
+export interface ActionProps<Plan = undefined> {
   label: string;
   icon?: IconName;
-  /** Title of the confirmation dialog. It can be a question. */
+  /** Title of the dialog, and of the action's notices. It can be a question. */
   title: string;
-  /** Content of the dialog: what the action does, what cannot be undone, and input fields. */
+  /** Content of the dialog: what the action does, and input fields. */
   children?: ComponentChildren;
+  /** The agent's plan for the values of the fields. The user can confirm only while the plan is shown. */
+  preview?: Preview<Plan>;
   /** Label of the button that confirms the dialog and starts the action. */
   confirm: string;
   isDestructive?: boolean;
   isPrimary?: boolean;
-  /**
-   * Performs the action. Returns a message about the result, which is shown to the user. Each call of `report` adds a line to the
-   * displayed progress.
-   */
-  run: (form: FormData, options: { report: (step: string) => void; signal: AbortSignal }) => Promise<string>;
+  /** Performs the action that the user has confirmed, and returns its outcome. Throws if the action fails. */
+  run: (form: FormData, options: RunOptions & { plan: Plan }) => Promise<Outcome | string>;
 }
 
-/** A button that opens a confirmation dialog, which also shows the progress and errors of the action. */
-export function ActionButton(props: ActionProps) {
+let open: <Plan>(props: ActionProps<Plan>) => void = () => {};
+
+/**
+ * A button that opens a confirmation dialog. The dialog keeps the properties that the button had at the click.
+ * So no update of the cluster resets a field, changes what the user confirms, or closes the dialog.
+ */
+export function ActionButton<Plan = undefined>(props: ActionProps<Plan>) {
   const { label, icon, isDestructive, isPrimary } = props;
-  const [isOpen, setOpen] = useState(false);
+  return (
+    <button
+      type="button"
+      class={isPrimary ? "primary" : isDestructive ? "danger" : undefined}
+      onClick={() => open(props)}
+    >
+      {icon && <Icon name={icon} />}
+      {label}
+    </button>
+  );
+}
+
+/** The open dialog, and the notices of all actions but the dialog's own. A page has one such area. */
+export function ActionArea() {
+  const [dialog, setDialog] = useState<ComponentChildren>();
+  const [inDialog, setInDialog] = useState<Action>();
+  useEffect(() => {
+    const close = () => {
+      setDialog(undefined);
+      setInDialog(undefined);
+    };
+    open = (props) => setDialog(<ActionDialog {...props} onStart={setInDialog} onClose={close} />);
+    addEventListener("hashchange", close);
+    return () => removeEventListener("hashchange", close);
+  }, []);
   return (
     <>
-      <button
-        type="button"
-        class={isPrimary ? "primary" : isDestructive ? "danger" : undefined}
-        onClick={() => setOpen(true)}
-      >
-        {icon && <Icon name={icon} />}
-        {label}
-      </button>
-      {isOpen && <ActionDialog {...props} onClose={() => setOpen(false)} />}
+      {dialog}
+      <Notices shown={useActions().filter((action) => action !== inDialog)} />
     </>
   );
 }
 
-function ActionDialog(
-  { title, children, confirm, isDestructive, run, onClose }: ActionProps & { onClose: () => void },
+function ActionDialog<Plan>(
+  { title, children, preview, confirm, isDestructive, run, onStart, onClose }: ActionProps<Plan> & {
+    onStart: (action: Action) => void;
+    onClose: () => void;
+  },
 ) {
   const dialog = useRef<HTMLDialogElement>(null);
-  const [steps, setSteps] = useState<readonly string[]>([]);
-  const [problem, setProblem] = useState("");
-  const [running, setRunning] = useState<AbortController>();
-  useEffect(() => dialog.current?.showModal(), []);
+  const form = useRef<HTMLFormElement>(null);
+  const fields = useRef<HTMLFieldSetElement>(null);
+  const [values, setValues] = useState<Values>();
+  const [action, setAction] = useState<Action>();
+  const planned = usePlan(preview, values);
+  useActions();
+  const state = action?.state;
+  const isRunning = state?.status === "running";
+  const canConfirm = !isRunning && (preview === undefined || planned.status === "ready");
 
-  const submit = async (event: SubmitEvent) => {
+  const readValues = ({ isTyped }: { isTyped: boolean }) => {
+    const isValid = fields.current!.querySelector(":invalid") === null;
+    setValues(isValid ? { form: new FormData(form.current!), isTyped } : undefined);
+  };
+  useEffect(() => {
+    dialog.current!.showModal();
+    readValues({ isTyped: false });
+  }, []);
+  useEffect(() => {
+    if (state?.status === "done") dialog.current!.close();
+    // An action that failed may have changed the cluster, so a second attempt needs a new plan.
+    if (state?.status === "failed") readValues({ isTyped: false });
+  }, [state]);
+
+  const submit = (event: SubmitEvent) => {
     event.preventDefault();
-    const form = new FormData(event.currentTarget as HTMLFormElement);
-    const abort = new AbortController();
-    setRunning(abort);
-    setProblem("");
-    setSteps([]);
-    const report = (step: string) => setSteps((before) => [...before, step].slice(-MAX_STEPS));
-    try {
-      notify(await run(form, { report, signal: abort.signal }));
-      dialog.current?.close();
-    } catch (error) {
-      if (!abort.signal.aborted) setProblem(reasonOf(error));
-      setRunning(undefined);
-    }
+    if (!canConfirm) return;
+    if (action !== undefined) actions.dismiss(action);
+    const answers = new FormData(form.current!);
+    const plan = (planned.status === "ready" ? planned.plan : undefined) as Plan;
+    const started = actions.start(title.replace(/\?$/, ""), (options) => run(answers, { ...options, plan }));
+    setAction(started);
+    onStart(started);
   };
   const close = () => {
-    running?.abort();
+    // The user has read this failure in the dialog.
+    if (action !== undefined && state?.status === "failed") actions.dismiss(action);
     onClose();
   };
   return (
     <dialog ref={dialog} onClose={close} aria-labelledby="dialog-title">
-      <form onSubmit={submit}>
+      <form ref={form} onSubmit={submit}>
         <h2 id="dialog-title">{title}</h2>
-        <fieldset disabled={running !== undefined}>{children}</fieldset>
+        <fieldset ref={fields} disabled={isRunning} onInput={() => readValues({ isTyped: true })}>
+          {children}
+        </fieldset>
+        <fieldset class="plan" disabled={isRunning} aria-live="polite">
+          {planned.status === "loading" && <p class="hint">Checking what will happen…</p>}
+          {planned.status === "ready" && <Planned plan={planned.plan} render={preview!.render} />}
+          {planned.status === "refused" && <p class="problem" role="alert">{planned.problem}</p>}
+        </fieldset>
         <div role="status">
-          {steps.length > 0 && <ol class="steps">{steps.map((step) => <li key={step}>{step}</li>)}</ol>}
+          {action !== undefined && action.steps.length > 0 && (
+            <ol class="steps">{action.steps.map((step, index) => <li key={index}>{step}</li>)}</ol>
+          )}
         </div>
-        {problem !== "" && <p class="problem" role="alert">{problem}</p>}
+        {state?.status === "failed" && <p class="problem" role="alert">{state.problem}</p>}
+        {isRunning && <p class="hint">The action continues if you close this dialog.</p>}
         <div class="buttons">
-          <button type="button" onClick={() => dialog.current?.close()}>
-            {running ? "Close" : "Cancel"}
+          <button type="button" onClick={() => dialog.current!.close()}>
+            {action === undefined ? "Cancel" : "Close"}
           </button>
-          <button
-            type="submit"
-            class={isDestructive ? "danger solid" : "primary"}
-            disabled={running !== undefined}
-          >
-            {running ? "Working…" : confirm}
+          {planned.status === "refused" && (
+            <button
+              type="button"
+              onClick={() => readValues({ isTyped: false })}
+            >
+              Check again
+            </button>
+          )}
+          <button type="submit" class={isDestructive ? "danger solid" : "primary"} disabled={!canConfirm}>
+            {isRunning ? "Working…" : confirm}
           </button>
         </div>
       </form>
@@ -98,31 +149,7 @@ function ActionDialog(
   );
 }
 
-/** Time for which a notice is visible, milliseconds. */
-const SHOWN_MS = 8_000;
-/** Display time per character of a long notice, in milliseconds. */
-const CHARACTER_MS = 100;
-
-let show: (text: string) => void = () => {};
-
-/** Shows a short message about the result of an action. */
-export function notify(text: string): void {
-  show(text);
-}
-
-/** Area that shows the messages of {@linkcode notify}. */
-export function Notices() {
-  const [text, setText] = useState("");
-  useEffect(() => {
-    show = setText;
-    return () => void (show = () => {});
-  }, []);
-  useEffect(() => {
-    // Hide the notice only if it is still the same one. Effects are cleaned up after rendering, so this timer
-    // can still fire when a newer notice is already shown.
-    const hide = () => setText((shown) => shown === text ? "" : shown);
-    const timer = setTimeout(hide, Math.max(SHOWN_MS, text.length * CHARACTER_MS));
-    return () => clearTimeout(timer);
-  }, [text]);
-  return <div class="notices" role="status">{text !== "" && <p>{text}</p>}</div>;
+/** Renders a plan once, because rendering it again would reset its fields. */
+function Planned<Plan>({ plan, render }: { plan: Plan; render: Preview<Plan>["render"] }) {
+  return <>{useMemo(() => render(plan), [plan])}</>;
 }

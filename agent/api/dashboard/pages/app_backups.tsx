@@ -27,10 +27,11 @@ export function AppBackups({ application }: { application: string }) {
         icon="disk"
         title={`Back up ${application}?`}
         confirm="Back up now"
-        run={async (_form, { signal }) => {
-          const { moment: restorePoint, folders, unprotectedPaths } = await api.apps.backup({ application }, {
-            signal,
-          });
+        run={async (_form, { call }) => {
+          const { moment: restorePoint, folders, unprotectedPaths } = await api.apps.backup(
+            { application },
+            call,
+          );
           setMadeAtMs(restorePoint!.atMs);
           if (unprotectedPaths.length > 0) {
             throw new Error(
@@ -92,10 +93,11 @@ function RestorePoint(
             isDestructive
             title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
             confirm={`Restore ${application}`}
-            run={async (_form, { signal }) => {
-              const done = await api.apps.restore({ application, atMs, acceptsUnknownImages: !hasImages }, {
-                signal,
-              });
+            run={async (_form, { call }) => {
+              const done = await api.apps.restore(
+                { application, atMs, acceptsUnknownImages: !hasImages },
+                call,
+              );
               return [
                 `${application} was restored from the backup of ` +
                 `${new Date(Number(done.atMs)).toLocaleString()}`,

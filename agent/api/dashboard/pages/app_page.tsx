@@ -101,7 +101,6 @@ const SHARED_WRITES = "The replicas would write to the same data. That can corru
 
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
   const { replicas, ready, image } = service;
-  const [needsConsent, setNeedsConsent] = useState(false);
   return (
     <li class="card">
       <div class="head">
@@ -113,16 +112,15 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         label="Scale"
         title={`Scale ${service.name} of ${name}`}
         confirm="Scale"
-        run={async (form, { report, signal }) => {
+        run={async (form, { report, call }) => {
           const count = Number(form.get("replicas"));
           const request = {
             application: name,
             replicas: { [service.name]: count },
             allowsSharedWrites: form.has("sharedWrites"),
           };
-          await follow(api.apps.scale(request, { signal }), report).catch((cause) => {
+          await follow(api.apps.scale(request, call), report).catch((cause) => {
             if (tagOf(cause) !== "shared-writes") throw cause;
-            setNeedsConsent(true);
             throw new Error(SHARED_WRITES, { cause });
           });
           return `${service.name} has ${count} replicas`;
@@ -131,7 +129,7 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         <label>
           Replicas <input name="replicas" type="number" min="0" max="1000" defaultValue={replicas} required />
         </label>
-        {needsConsent && (
+        {Object.keys(service.volumes).length > 0 && (
           <label class="check">
             <input type="checkbox" name="sharedWrites" /> Let the replicas write to the same data
           </label>
@@ -164,14 +162,14 @@ function Revision(
             label="Roll back"
             title={`Roll ${name} back to revision ${number}?`}
             confirm="Roll back"
-            run={async (form, { report, signal }) => {
+            run={async (form, { report, call }) => {
               const request = {
                 application: name,
                 revision: number,
                 acceptsLaterData: form.has("later-data"),
                 acceptsWeakerRoutes: form.has("weaker-routes"),
               };
-              await follow(api.apps.rollback(request, { signal }), report);
+              await follow(api.apps.rollback(request, call), report);
               return `${name} was rolled back to revision ${number}`;
             }}
           >
@@ -222,14 +220,14 @@ function AppActions({ name }: { name: string }) {
         icon="restart"
         title={`Restart all replicas of ${name}?`}
         confirm="Restart"
-        run={async (_form, { report, signal }) => {
-          await follow(api.apps.restart({ application: name }, { signal }), report);
+        run={async (_form, { report, call }) => {
+          await follow(api.apps.restart({ application: name }, call), report);
           return `${name} was restarted`;
         }}
       >
         <p>
           They restart one at a time, and keep their files and images. A service with one replica is down
-          meanwhile. Keep this page open until the end.
+          meanwhile.
         </p>
       </ActionButton>
       <ActionButton
@@ -238,10 +236,10 @@ function AppActions({ name }: { name: string }) {
         isDestructive
         title={`Remove ${name}?`}
         confirm={`Remove ${name}`}
-        run={async (form, { report, signal }) => {
+        run={async (form, { report, call }) => {
           const removeVolumes = form.has("volumes");
           const outcome = await follow(
-            api.apps.remove({ application: name, removeVolumes }, { signal }),
+            api.apps.remove({ application: name, removeVolumes }, call),
             report,
           );
           location.hash = linkTo("apps");

@@ -60,8 +60,8 @@ export function DomainList({ cluster }: { cluster: Cluster }) {
             label="Renew"
             title={`Order a new certificate for ${name}?`}
             confirm="Renew"
-            run={async (_form, { signal }) => {
-              await api.certificates.renew({ name }, { signal });
+            run={async (_form, { call }) => {
+              await api.certificates.renew({ name }, call);
               return `The certificate for ${name} is ordered`;
             }}
           >

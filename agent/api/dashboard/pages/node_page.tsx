@@ -94,8 +94,8 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
         label="Uncordon"
         title={`Accept workloads on ${name} again?`}
         confirm="Uncordon"
-        run={async (_form, { signal }) => {
-          await api.admin.cordon({ node: name, cordoned: false }, { signal });
+        run={async (_form, { call }) => {
+          await api.admin.cordon({ node: name, cordoned: false }, call);
           return `${name} accepts workloads`;
         }}
       />
@@ -107,8 +107,8 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
         label="Cordon"
         title={`Keep new workloads away from ${name}?`}
         confirm="Cordon"
-        run={async (_form, { signal }) => {
-          await api.admin.cordon({ node: name, cordoned: true }, { signal });
+        run={async (_form, { call }) => {
+          await api.admin.cordon({ node: name, cordoned: true }, call);
           return `${name} accepts no new workloads`;
         }}
       >
@@ -119,9 +119,9 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
         icon="move"
         title={`Move all workloads away from ${name}?`}
         confirm="Drain"
-        run={async (_form, { report, signal }) => {
+        run={async (_form, { report, call }) => {
           let failed = 0;
-          for await (const { id, step, node, detail } of api.admin.drain({ node: name }, { signal })) {
+          for await (const { id, step, node, detail } of api.admin.drain({ node: name }, call)) {
             report(`${id}: ${step} ${node} ${detail}`.trim());
             if (step === "failed") failed++;
           }

@@ -3,6 +3,7 @@ import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_
 import { api } from "../api.ts";
 import { type Cluster, runTimeMs, titleOf } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
+import type { RunOptions } from "../components/actions.ts";
 import { Spark } from "../components/chart.tsx";
 import { Status, statusOf } from "../components/status.tsx";
 import { type Column, Table } from "../components/table.tsx";
@@ -151,10 +152,10 @@ function SpawnButton({ cluster }: { cluster: Cluster }) {
       </div>
       <div class="pair">
         <label>
-          vCPUs <input name="cores" type="number" min="1" value="1" required />
+          vCPUs <input name="cores" type="number" min="1" defaultValue="1" required />
         </label>
         <label>
-          Memory, MiB <input name="memory" type="number" min="4" value="512" required />
+          Memory, MiB <input name="memory" type="number" min="4" defaultValue="512" required />
         </label>
       </div>
       <label>
@@ -173,7 +174,7 @@ function SpawnButton({ cluster }: { cluster: Cluster }) {
 
 async function spawn(
   form: FormData,
-  { report, signal }: { report: (step: string) => void; signal: AbortSignal },
+  { report, call }: RunOptions,
 ): Promise<string> {
   const text = (name: string) => String(form.get(name) ?? "").trim();
   const [hostPort, port] = [Number(text("hostPort")), Number(text("port"))];
@@ -186,7 +187,7 @@ async function spawn(
     node: text("node"),
     ports: hostPort === 0 ? {} : { [hostPort]: port },
   };
-  for await (const { event } of api.workloads.spawn(request, { signal })) {
+  for await (const { event } of api.workloads.spawn(request, call)) {
     if (event.case === "step") report(event.value);
     if (event.case === "pull") {
       const { status, bytes, totalBytes } = event.value;

@@ -170,8 +170,8 @@ function WorkloadActions(
         icon="restart"
         title={`Restart ${title}?`}
         confirm="Restart"
-        run={async (_form, { signal }) => {
-          await api.workloads.restart({ id }, { signal });
+        run={async (_form, { call }) => {
+          await api.workloads.restart({ id }, call);
           return `${title} was restarted`;
         }}
       >
@@ -183,9 +183,9 @@ function WorkloadActions(
           icon="move"
           title={`Move ${title} to another node?`}
           confirm="Move"
-          run={async (form, { report, signal }) => {
+          run={async (form, { report, call }) => {
             for await (
-              const { step, node, detail } of api.admin.move({ id, to: String(form.get("to")) }, { signal })
+              const { step, node, detail } of api.admin.move({ id, to: String(form.get("to")) }, call)
             ) {
               if (step === "failed") throw new Error(detail);
               report(`${step} ${node} ${detail}`.trim());
@@ -213,8 +213,8 @@ function WorkloadActions(
           isDestructive
           title={`Stop ${title} for good?`}
           confirm={`Stop ${title}`}
-          run={async (_form, { signal }) => {
-            await api.cluster.stop({ id }, { signal });
+          run={async (_form, { call }) => {
+            await api.cluster.stop({ id }, call);
             return `${title} was stopped`;
           }}
         >
