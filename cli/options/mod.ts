@@ -297,7 +297,7 @@ function invalidArgument<T>(parse: () => T): T {
 export interface ConsentOptions {
   yes?: true;
   /**
-   * Values of `--grant`: the accesses that `--yes` may allow even though a workload could have written the
+   * Values of `--grant`: the accesses that need no prompt, even if a workload could have written the
    * project's files.
    */
   grant?: string[];
@@ -305,7 +305,6 @@ export interface ConsentOptions {
 
 /** Returns the flag `--grant`. */
 export function grantOption() {
-  const description =
-    "with --yes: grant this specific access, even though a workload may have modified the project's files to request it";
+  const description = "allow this one access of the project, such as variable:TAG, without a prompt";
   return onlyFlag(collected("--grant <kind:name>", description, String));
 }

@@ -200,7 +200,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     compose("forum", { ...own, ...greedy[0] }, greedy[1]);
     await refused(`up ${forum} -p copied --yes`, { world: remote });
     await refused(`up ${forum} --yes --grant file:~/other`);
-    assert.match(await cli(`up ${forum}`, { code: 2 }), /add: --yes --grant file:~\/marker$/m);
+    assert.match(await cli(`up ${forum}`, { code: 2 }), /add: --grant file:~\/marker$/m);
     await cli(`up ${forum} --yes --grant file:~/marker`);
     await cli(`pull --ignore-pull-failures ${forum}`);
   });

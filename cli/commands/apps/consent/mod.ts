@@ -34,17 +34,22 @@ export async function grantConsent(consents: readonly Consent[], question: Quest
   const doubted = consents.filter(({ doubt }) => doubt !== undefined).flatMap(({ reaches, doubt }) =>
     reaches.filter(({ isNew }) => isNew).map((reach) => ({ name: grantName(reach), doubt }))
   );
-  const unnamed = doubted.filter(({ name }) => !options.yes || !options.grant?.includes(name));
-  const mustAsk = unnamed.length > 0 || (!options.yes && paragraphs.some(({ needsConsent }) => needsConsent));
+  const isUnnamed = (name: string) => !options.grant?.includes(name);
+  const unnamed = doubted.filter(({ name }) => isUnnamed(name));
+  const open = options.yes
+    ? []
+    : paragraphs.filter(({ needsConsent, grants }) => needsConsent && (grants?.some(isUnnamed) ?? true));
+  const mustAsk = unnamed.length > 0 || open.length > 0;
   if (mustAsk) {
     const doubt = unnamed.at(0)?.doubt;
     await io.err(textOf(paragraphs));
     if (!io.stdinIsTerminal) {
+      const needsYes = open.some(({ grants }) => grants === undefined);
+      const names = [...unnamed.map(({ name }) => name), ...open.flatMap(({ grants = [] }) => grants)];
+      const flags = flagsFor(names.filter(isUnnamed), { needsYes });
       const reason = doubt === undefined
-        ? withoutTerminal(paragraphs)
-        : `${doubt}, so --yes does not grant new access. Review the items marked with !, then confirm in a terminal, or add: ${
-          flagsFor(unnamed.map(({ name }) => name), options)
-        }`;
+        ? withoutTerminal(open, needsYes ? "--yes" : `${flags} or --yes`)
+        : `${doubt}, so --yes does not grant new access. Review the items marked with !, then confirm in a terminal, or add: ${flags}`;
       throw new UsageError(printable(`${action}: ${reason}`, Infinity));
     }
     if (doubt !== undefined) await io.err(`warning: ${printable(doubt, Infinity)}\n`);
@@ -56,17 +61,17 @@ export async function grantConsent(consents: readonly Consent[], question: Quest
   return mustAsk;
 }
 
-function withoutTerminal(paragraphs: readonly Paragraph[]): string {
+function withoutTerminal(paragraphs: readonly Paragraph[], flags: string): string {
   const alternatives = new Set(
     paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : ""),
   );
-  return "it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them" +
+  return `it needs your consent to the items marked with !, and there is no terminal to ask; ${flags} allows them` +
     [...alternatives].join("");
 }
 
-function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
+function flagsFor(names: readonly string[], { needsYes }: { needsYes: boolean }): string {
   const words = [...new Set(names)].flatMap((name) => ["--grant", name]);
-  return commandLine`${yes ? words : ["--yes", ...words]}`;
+  return commandLine`${needsYes ? ["--yes", ...words] : words}`;
 }
 
 /**

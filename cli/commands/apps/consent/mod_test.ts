@@ -60,6 +60,19 @@ Deno.test("deploy asks once for consent, before it sends anything", async (t) =>
     const refused = await deploy(first, { answer: "n" });
     assert.deepEqual([refused.code, refused.calls, world.files], [1, "", undefined]);
   });
+  await t.step("--grant allows what it names, and nothing else", async () => {
+    const pipeline = { flags: ["--grant", "variable:KEY"], folder: "pipeline" };
+    const unnamed = await deploy(first, { folder: "pipeline" });
+    assert.match(unnamed.err, /; --grant variable:KEY or --yes allows them/);
+    const more = await deploy(second, pipeline);
+    assert.deepEqual([more.code, more.calls], [2, ""]);
+    assert.match(more.err, /; --grant 'privilege:[^']*' or --yes allows them/);
+    const withConfig = `${first.replace("image: x", "image: x, configs: [a]")}\nconfigs: {a: {content: b}}`;
+    const printing = await deploy(withConfig, { ...pipeline, flags: [...pipeline.flags, "--print-request"] });
+    assert.deepEqual([printing.code, printing.out], [2, ""]);
+    assert.match(printing.err, /; --yes allows them/);
+    assert.equal((await deploy(first, pipeline)).calls, "deploy");
+  });
   await t.step("consent lasts for the directory and the application, until it reaches more", async () => {
     assert.equal((await deploy(first, { answer: "y" })).calls, "deploy");
     const again = await deploy(first);

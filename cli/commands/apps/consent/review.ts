@@ -152,6 +152,7 @@ export function consentParagraph({ reaches }: Consent, { hasPathRows = false } =
   return {
     text: accessesText(reaches.filter(({ kind }) => !hasPathRows || kind !== "folder")),
     needsConsent: reaches.some(({ isNew }) => isNew),
+    grants: reaches.filter(({ isNew }) => isNew).map(grantName),
     alternative: isTaken ? "-p NAME selects the application" : undefined,
   };
 }

@@ -11,6 +11,8 @@ export interface Paragraph {
    */
   text: string;
   needsConsent: boolean;
+  /** The values of `--grant` that together give this consent. If absent, only `--yes` gives it in advance. */
+  grants?: readonly string[];
   /** Sentences that apply to several items or projects. Each is printed only once, after all paragraphs. */
   general?: readonly string[];
   /** Whether the user's consent to this section applies only to this deployment, and is not remembered. */
