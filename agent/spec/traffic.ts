@@ -25,6 +25,6 @@ export function serviceExpectsTraffic(service: Service): boolean {
 }
 
 /** Reports whether a service has one replica, and does not ask for an overlap with its successor. */
-export function isSingle({ replicas, isGlobal, startFirst }: Service): boolean {
+export function isSingle({ replicas = 1, isGlobal, startFirst }: Service): boolean {
   return replicas <= 1 && !isGlobal && !startFirst;
 }

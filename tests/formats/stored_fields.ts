@@ -80,10 +80,14 @@ export function storedFields(): string[] {
   );
 }
 
+/** Fields that have become `optional`. Their encoding is the same, and an absent value keeps its meaning. */
+const WITH_LATER_PRESENCE: readonly string[] = ["hypercore.v1.Service.replicas"];
+
 function typeOf(field: DescField): string {
   const scalar = (type: number) => FieldDescriptorProto_Type[type].toLowerCase();
   const value = (field.message ?? field.enum)?.name ?? scalar(field.scalar!);
   if (field.fieldKind === "map") return `map<${scalar(field.mapKey)},${value}>`;
   if (field.fieldKind === "list") return `repeated ${value}`;
+  if (WITH_LATER_PRESENCE.includes(`${field.parent.typeName}.${field.name}`)) return value;
   return field.proto.proto3Optional ? `optional ${value}` : value;
 }

@@ -133,7 +133,7 @@ export class AppChanges {
       const scaled = services.map((service) => {
         const count = counts.get(service.name);
         if (count === undefined) return service;
-        const { declaredReplicas = service.replicas } = service;
+        const { declaredReplicas = service.replicas ?? 0 } = service;
         return { ...service, replicas: count, declaredReplicas, isDisabled: count === 0 };
       });
       checkApplication({ name, services: scaled, contents: [] }, action);

@@ -141,6 +141,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: the request contains no application");
       }
+      for (const service of application.services) service.isDisabled ||= service.replicas === 0;
       if (application.sources === undefined) refuseSharedVolumes(application, homes);
       const isDryRun = dryRun || onlyConverts;
       const asked = {

@@ -152,6 +152,7 @@ export class AppStates {
       replicas: replicaIds.length,
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
       stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
+      sleeping: replicaIds.filter((id) => instances.get(id)?.workload.status === "sleeping").length,
       workloadIds: replicaIds,
       hasPrivateUrl: privateUrlPort(template) !== undefined && !this.#options.urls.arePublic,
       volumes: Object.fromEntries([
@@ -220,14 +221,12 @@ export class AppStates {
   }
 }
 
-/** Returns the status of an application that has no problems: "running", "partly stopped" or "stopped". */
+/** Returns the status of an application that has no problems: "running", "sleeping", "partly stopped" or "stopped". */
 function activityOf(services: readonly ServiceState[], observed: Observed): string {
-  if (services.every(({ stopped }) => stopped === 0)) return "running";
-  const runs = services.flatMap(({ workloadIds }) => workloadIds).some((id) => {
-    const instance = observed.instances.get(id);
-    return instance !== undefined && isRunning(instance.workload);
-  });
-  return runs ? "partly stopped" : "stopped";
+  const active = services.flatMap(({ workloadIds }) => workloadIds)
+    .flatMap((id) => observed.instances.get(id)?.workload ?? []).filter(isRunning);
+  if (services.some(({ stopped }) => stopped > 0)) return active.length > 0 ? "partly stopped" : "stopped";
+  return active.length > 0 && active.every(({ status }) => status === "sleeping") ? "sleeping" : "running";
 }
 
 /**

@@ -255,7 +255,7 @@ function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services:
   if (owner.isGlobal !== isGlobal) throw refuse("only one of them is global");
 }
 
-function checkGlobal({ template, replicas }: Service, services: readonly Service[]): void {
+function checkGlobal({ template, replicas = 1 }: Service, services: readonly Service[]): void {
   if (replicas > 1) throw new Error("it is global, so replicas must be 1 (one on each node) or 0");
   if (template!.node !== "") throw new Error("it is global; choose its nodes by constraints");
   parseConstraints(template!.constraints);

@@ -166,13 +166,16 @@ function details(
   ].join("\n");
 }
 
-function serviceRow({ name, image, replicas, ready, stopped, workloadIds, volumes }: ServiceState): string[] {
+function serviceRow(service: ServiceState): string[] {
+  const { name, image, replicas, ready, stopped, sleeping, workloadIds, volumes } = service;
   const data = groupSimilar(Object.entries(volumes), ([, node]) => node)
     .map((same) => `${someOf(same.map(([volume]) => volume))} on ${same[0][1]}`);
   return [
     name,
     image,
-    `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}`,
+    `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}${
+      sleeping > 0 ? ` (${sleeping} sleeping)` : ""
+    }`,
     workloadIds.join(" "),
     data.join(", "),
   ];
@@ -231,7 +234,19 @@ function appJson(
       })),
     },
     services: services.map((
-      { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, copies, restoredAtMs },
+      {
+        name,
+        image,
+        newerImage,
+        replicas,
+        ready,
+        stopped,
+        sleeping,
+        workloadIds,
+        volumes,
+        copies,
+        restoredAtMs,
+      },
     ) => ({
       name,
       image,
@@ -239,6 +254,7 @@ function appJson(
       replicas,
       ready,
       stopped: stopped || undefined,
+      sleeping: sleeping || undefined,
       workloadIds,
       volumes,
       ...(Object.keys(copies).length > 0 && { copies }),

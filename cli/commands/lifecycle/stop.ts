@@ -85,7 +85,7 @@ async function removePart(
   // others.
   const staying = revision === 0n ? [] : others;
   const services = staying.length === 0 ? [] : own.map(({ name }) => name);
-  if (services.length > 0 && ["running", "partly stopped"].includes(status)) {
+  if (services.length > 0 && ["running", "sleeping", "partly stopped"].includes(status)) {
     // Stop the services first, because stopping follows the order of `depends_on`, and removing replicas does
     // not.
     const stops = api.client(AppService).stop({ application, services, graceMs: options.grace });

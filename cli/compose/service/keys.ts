@@ -547,7 +547,7 @@ function readPids(value: Value, draft: ServiceDraft): void {
 
 function readReplicas(value: Value, { service }: ServiceDraft): void {
   const count = parsedBy(value, (text) => parseInteger(text, 0, MAX_REPLICAS));
-  if (service.replicas !== 0 && service.replicas !== count) {
+  if (service.replicas !== undefined && service.replicas !== count) {
     throw invalid(value, "scale and deploy.replicas have different values");
   }
   service.replicas = count;

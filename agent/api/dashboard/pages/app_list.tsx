@@ -28,7 +28,7 @@ export function AppCards({ cluster, limit = Infinity }: { cluster: Cluster; limi
   const all = value ?? [];
   const shown = all.length <= limit
     ? all
-    : all.toSorted((a, b) => Number(a.status === "running") - Number(b.status === "running")).slice(0, limit);
+    : all.toSorted((a, b) => Number(isServing(a)) - Number(isServing(b))).slice(0, limit);
   return (
     <>
       {problem && <p class="problem" role="alert">{problem}</p>}
@@ -63,7 +63,8 @@ function AppCard(
             <span>{service.name}</span>
             <small>{service.image}</small>
             <span class={service.ready < service.replicas ? "warn" : "good"}>
-              {service.ready} of {service.replicas} ready
+              {service.ready} of {service.replicas}{" "}
+              ready{service.sleeping > 0 && `, ${service.sleeping} sleeping`}
             </span>
           </li>
         ))}
@@ -106,4 +107,8 @@ export function versionOf(cluster: Cluster, application?: string): string {
   return `${[...replicas].sort().join()} ${notes} ${cluster.connections} ${
     cluster.downNodes.map(({ id }) => id)
   }`;
+}
+
+function isServing({ status }: AppState): boolean {
+  return status === "running" || status === "sleeping";
 }

@@ -54,7 +54,7 @@ export function rejectUndeclaredWriters(
   // The owner has consented to several writers for the mounts in `shared_folders`, which are not pinned.
   const exclusive = (service: Service) => sharedWrites(service).filter(({ pinned }) => pinned !== false);
   const problems = services.flatMap((service) => {
-    const { name, replicas, declaredReplicas = replicas } = service;
+    const { name, replicas = 1, declaredReplicas = replicas } = service;
     const shared = before.filter((each) => each.name === name).flatMap(exclusive).map(({ target }) => target);
     const targets = exclusive(service).map(({ target }) => target).filter((each) => !shared.includes(each));
     if (declaredReplicas > 1 || targets.length === 0) return [];

@@ -29,7 +29,7 @@ export function stayingServices(services: readonly Service[], { isMovedIn }: Hom
   const releases = services.map((service) => create(ServiceReleaseSchema, { service, replicaIds: [""] }));
   const inSets = statefulSets(releases, () => false).flat(2).map(({ release }) => release.service);
   const stays = (service: Service) => {
-    const { replicas, declaredReplicas = replicas } = service;
+    const { replicas = 1, declaredReplicas = replicas } = service;
     const template = service.template!;
     const hasVolumes = requestedVolumes(template).length > 0;
     const usesMachine = useOfMachine(template) !== undefined;

@@ -8,7 +8,10 @@ import { exclusiveShares } from "../../../spec/shares.ts";
  * One such case is a service without ports that moves back to its usual node automatically. It may be a
  * scheduler, whose jobs would run twice if two instances overlapped.
  */
-export function movesStopFirst({ replicas, stopFirst, template }: Service, staysAtHome: boolean): boolean {
+export function movesStopFirst(
+  { replicas = 1, stopFirst, template }: Service,
+  staysAtHome: boolean,
+): boolean {
   const hasPorts = Object.keys(template!.ports).length + template!.publish.length > 0;
   if (exclusiveShares(template!).length > 0) return true;
   return replicas <= 1 && (stopFirst || (staysAtHome && !hasPorts));

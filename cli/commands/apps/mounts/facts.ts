@@ -41,7 +41,7 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
     isOfProject: entryFor({ service: service.name, target: mount.target }, project.localMounts) !== undefined,
     nodes: nodesOf(asDeclared(service), known),
     takesOnlyCopies: takesOnlyCopies(service.template!),
-    isReplicated: service.isGlobal || asDeclared(service).replicas > 1,
+    isReplicated: service.isGlobal || (asDeclared(service).replicas ?? 1) > 1,
   }));
 }
 
@@ -104,8 +104,9 @@ function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMou
   const named = namedNode(service.template!);
   if (named !== undefined) return [node, nodeId].includes(named) ? "any" : "other";
   if (service.isGlobal) return "each";
-  if (service.replicas > 1 && service.template!.onePerNode) return "other";
-  return service.replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
+  const { replicas = 1 } = service;
+  if (replicas > 1 && service.template!.onePerNode) return "other";
+  return replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
 }
 
 /**

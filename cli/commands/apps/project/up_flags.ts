@@ -27,7 +27,7 @@ export async function projectForUp(
   const services = application.services.map((service) => {
     const replicas = counts.get(service.name);
     if (replicas === undefined) return service;
-    return { ...service, replicas, declaredReplicas: service.replicas, isDisabled: replicas === 0 };
+    return { ...service, replicas, declaredReplicas: service.replicas ?? 0, isDisabled: replicas === 0 };
   });
   const merge = create(MergeSchema, {
     inactiveServices: [...inactiveServices],
