@@ -36,6 +36,7 @@ import {
 import { redactForReaders } from "./read_role.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
+import { answerInLines, isPlainStream } from "./plain_streams.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
 import { announceNodes } from "./tls/api_nodes.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
@@ -165,9 +166,9 @@ async function answer(
       message: `Cannot handle ${request.method}: API methods are called by POST`,
     });
   }
-  const isPlainRollout = isRollout(handler.method) && isPlainJson(request);
+  const isPlain = isPlainStream(handler.method) && isPlainJson(request);
   const wrong = wrongProtocol(handler.method, {
-    isSupported: isPlainRollout || handler.supportedContentType(headers["content-type"] ?? null),
+    isSupported: isPlain || handler.supportedContentType(headers["content-type"] ?? null),
     httpVersion: request.httpVersionMajor,
     instead: options.table.get(call!)!.instead,
   });
@@ -184,8 +185,9 @@ async function answer(
   if (isLoopback(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
   const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
   const asked = { ...universal, signal };
-  const answered = isPlainRollout
-    ? await answerRollout(handler, asked)
+  const answerPlainly = isRollout(handler.method) ? answerRollout : answerInLines;
+  const answered = isPlain
+    ? await answerPlainly(handler, asked)
     : withReencodedGrpcMessage(await handler(asked));
   const wait = "stream" in response ? () => options.capacity.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);

@@ -8,7 +8,6 @@ import { create, type DescMethod, fromJsonString, toJsonString } from "@bufbuild
 import type { ConnectError } from "@connectrpc/connect";
 import {
   createAsyncIterable,
-  encodeEnvelope,
   transformSplitEnvelope,
   type UniversalHandlerFn,
   type UniversalServerRequest,
@@ -22,6 +21,7 @@ import {
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { codeName } from "../rpc/count_calls.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
+import { streamingRequest } from "./plain_streams.ts";
 
 /**
  * HTTP status for a rollout that started and then failed. With this status, `curl --fail` fails, and curl's
@@ -60,14 +60,6 @@ export async function answerRollout(
   const body = new TextEncoder().encode(toJsonString(RolloutResultSchema, { ...report.result, ...error }));
   const header = new Headers({ "content-type": "application/json", "content-length": String(body.length) });
   return { status, header, body: createAsyncIterable([body]) };
-}
-
-function streamingRequest(request: UniversalServerRequest): UniversalServerRequest {
-  const header = new Headers(request.header);
-  header.set("content-type", "application/connect+json");
-  header.delete("connect-accept-encoding");
-  const message = new TextEncoder().encode(JSON.stringify(request.body));
-  return { ...request, header, body: createAsyncIterable([encodeEnvelope(0, message)]) };
 }
 
 async function readStream(body: AsyncIterable<Uint8Array>): Promise<Report> {

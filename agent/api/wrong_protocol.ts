@@ -1,6 +1,6 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { callName } from "../rpc/access.ts";
-import { isRollout } from "./plain_rollouts.ts";
+import { isPlainStream } from "./plain_streams.ts";
 
 /**
  * Checks whether a method can be called with a request's content type and major HTTP version. If not, returns
@@ -24,7 +24,7 @@ export function wrongProtocol(
       "Cannot read the request body: send content-type application/json (or proto, grpc, grpc-web)";
     return { status: 415, message };
   }
-  if (isRollout(method)) {
+  if (isPlainStream(method)) {
     const message = "Cannot read the request body: send content-type application/json, without compression";
     return { status: 415, message };
   }

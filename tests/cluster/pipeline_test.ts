@@ -6,6 +6,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { DeployRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { fake } from "../support/fake.ts";
+import { freePort } from "../support/free_port.ts";
 import { until } from "../support/until.ts";
 import { callContext, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
@@ -25,7 +26,7 @@ configs: {site: {content: listen}}
 const PROGRAM = `
 import { Hypercore } from "./client/Hypercore.ts";
 const [BASE, TOKEN, request] = Deno.args;
-const { outcome } = await new Hypercore({ BASE, TOKEN }).appService.appServiceDeploy(JSON.parse(request));
+const { outcome } = await new Hypercore({ BASE, TOKEN }).applications.appServiceDeploy(JSON.parse(request));
 console.log(outcome.revision);
 `;
 
@@ -107,6 +108,15 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
     await untilRunning("web:1");
   });
 
+  await step("an explicit 0 runs no replica, and an absent number runs one", async () => {
+    const services = [{ ...request.application.services[0], replicas: 0 }];
+    await ok("Deploy", { application: { ...request.application, services } });
+    await untilRunning("");
+    assert.equal(request.application.services[0].replicas, undefined);
+    await ok("Deploy", request);
+    await untilRunning("web:1");
+  });
+
   await step("the JSON describes the same services as its Compose file", async () => {
     const env = { HYPERCORE_API: api, HYPERCORE_TOKEN: token };
     const { out, err } = await runCli(["up", "--dry-run"], { cwd: dir, env });
@@ -184,6 +194,42 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
     assert.equal(code, 0, err);
     assert.equal(out.trim(), (await state()).revision);
     await untilRunning("web:1");
+  });
+
+  await step("logs are streamed as lines of JSON, with an error as the last line", async () => {
+    const read = (body: object, bearer = token) =>
+      fetch(`${http}/hypercore.v1.LogService/Read`, {
+        method: "POST",
+        headers: { "content-type": "application/json", authorization: `Bearer ${bearer}` },
+        body: JSON.stringify(body),
+      });
+    const [id] = (await state()).services[0].workloadIds;
+    for (const { engine } of nodes) {
+      if ((await engine.list()).some((each) => each.id === id)) engine.writeLog(id, "hello\n");
+    }
+    const logs = await (await read({ names: ["shop"] })).text();
+    const [start, first] = logs.trimEnd().split("\n").map((line) => JSON.parse(line));
+    assert.deepEqual([start.start.isGroup, first.lines.name, atob(first.lines.data)], [
+      true,
+      "shop/web.1",
+      "hello\n",
+    ]);
+    const foreign = await read({ names: ["bank"] });
+    assert.deepEqual([foreign.status, (await foreign.json()).code], [404, "not_found"]);
+
+    const following = await read({ names: ["shop"], follow: true }, await newToken("eve", "operate"));
+    await curl("/hypercore.v1.TokenService/Remove", { token: LOCAL, flags: ["--json", '{"name": "eve"}'] });
+    const last = (await following.text()).trimEnd().split("\n").at(-1)!;
+    assert.equal(JSON.parse(last).error.code, "unauthenticated");
+  });
+
+  await step("List shows a sleeping service as sleeping", async () => {
+    const ports = { [freePort()]: 80 };
+    await ok("Deploy", withTemplate({ ports, sleepAfterMs: 1000 }), { token: LOCAL });
+    await until("it sleeps", async () => (await state()).status === "sleeping");
+    const [{ ready, sleeping }] = (await state()).services;
+    assert.deepEqual({ ready, sleeping }, { ready: 1, sleeping: 1 });
+    await ok("Deploy", request);
   });
 
   await step("it restarts, stops, starts and removes", async () => {

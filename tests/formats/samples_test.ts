@@ -38,7 +38,7 @@ import { storedFields, storedMessages } from "./stored_fields.ts";
 const HERE = fileURLToPath(new URL(".", import.meta.url));
 const RELEASES = readdirSync(HERE).filter((name) => /^\d/.test(name));
 /** Constants of agent/ that look like the key of a record, and are none. */
-const NO_RECORDS = ["network", "application/json", "text/event-stream"];
+const NO_RECORDS = ["network", "application/json", "application/x-ndjson", "text/event-stream"];
 const has = assert.partialDeepStrictEqual;
 
 for (const release of RELEASES) {

@@ -108,18 +108,21 @@ interface Route extends Operation {
 const ID: QueryParameter = {
   name: "id",
   description: "Id or name",
+  example: "acme-box",
   required: true,
   schema: { type: "string" },
 };
 const PATH: QueryParameter = {
   name: "path",
   description: "Absolute path in the workload",
+  example: "/tmp/hello.txt",
   required: true,
   schema: { type: "string" },
 };
 const TAIL: QueryParameter = {
   name: "tail",
   description: "Only the last lines",
+  example: 100,
   required: false,
   schema: { type: "integer", minimum: 0 },
 };
@@ -131,9 +134,10 @@ const TAIL: QueryParameter = {
 const ROUTES: Readonly<Record<string, Route>> = {
   "/spawn": {
     summary: "Start a workload",
+    group: "Workloads",
     methods: ["POST"],
     access: { role: "operate", scope: "request", recorded: { fields: ["name"] } },
-    request: VmSpawnRequestSchema,
+    request: { schema: VmSpawnRequestSchema, example: { name: "acme-box", image_ref: "nginx:1" } },
     response: VmSpawnResponseSchema,
     async handle(c, { api, view }) {
       const request = await readSpawn(c);
@@ -153,6 +157,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/stop": {
     summary: "Stop and remove a workload",
+    group: "Workloads",
     // GET also stops a workload, as in the upstream Go project. This does not allow CSRF through links and
     // images on other sites: such requests are refused because of the Sec-Fetch-Site header or the missing
     // token.
@@ -169,6 +174,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/list": {
     summary: "List the workloads, by node",
+    group: "Workloads",
     methods: ["GET", "POST"],
     access: { role: "read", scope: "any" },
     response: NodesStateResponseSchema,
@@ -180,6 +186,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/logs": {
     summary: "Read the log of a workload",
+    group: "Logs",
     methods: ["GET", "POST"],
     access: { role: "operate", scope: "request" },
     query: [ID, TAIL],
@@ -192,6 +199,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/files": {
     summary: "Read or replace one file of a workload",
+    group: "Workloads",
     methods: ["GET", "PUT"],
     access: { role: "operate", scope: "request", recorded: { fields: ["id", "path"], isSlow: true } },
     query: [ID, PATH],
@@ -200,6 +208,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/healthz": {
     summary: "Check that the agent runs",
+    group: "Cluster",
     methods: ["GET"],
     access: { role: "none" },
     response: "text/plain",
@@ -207,6 +216,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/readyz": {
     summary: "Check that the node accepts workloads; otherwise status 503, with the reason as text",
+    group: "Cluster",
     methods: ["GET"],
     access: { role: "none" },
     response: "text/plain",
@@ -215,6 +225,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/metrics": {
     summary: "Read the Prometheus metrics; clients on loopback need no token",
+    group: "Cluster",
     methods: ["GET"],
     access: { role: "read" },
     response: "text/plain",
@@ -225,6 +236,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
   },
   "/openapi.json": {
     summary: "Read this document",
+    group: "Cluster",
     methods: ["GET"],
     access: { role: "read", scope: "any" },
     response: "application/json",

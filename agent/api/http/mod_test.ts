@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
-import { create, toJson } from "@bufbuild/protobuf";
+import { create, fromJson, toJson } from "@bufbuild/protobuf";
 import { Ajv2020 } from "ajv/dist/2020.js";
 import { NodesStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_FILE_BYTES } from "../../../runtime/files/file_access.ts";
@@ -15,6 +15,9 @@ import { localToken } from "../guard.ts";
 import { listenHttp } from "./server.ts";
 import { NO_AUDIT } from "../testing/no_audit.ts";
 import { exchange } from "./testing.ts";
+import { callName } from "../../rpc/access.ts";
+import { JSON_LINES } from "../plain_streams.ts";
+import { USER_CALLS } from "../user_calls.ts";
 import { allMethods } from "../testing/methods.ts";
 
 const HEAD = "POST /spawn HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
@@ -210,6 +213,34 @@ Deno.test("the OpenAPI document has the methods of each path, and rollouts", asy
     const { responses } = paths[`/hypercore.v1.AppService/${name}`].post;
     assert.deepEqual(Object.keys(responses), ["200", "422", "default"]);
   }
+});
+
+Deno.test("the OpenAPI document lists the users' calls, in groups and with valid examples", async () => {
+  const { paths, tags, components } = await get("/openapi.json");
+  const methods = new Map(
+    (await allMethods()).map((each) => [`/${each.parent.typeName}/${each.name}`, each]),
+  );
+  assert.deepEqual(
+    Object.keys(paths).flatMap((path) => methods.has(path) ? callName(methods.get(path)!) : []),
+    Object.values(USER_CALLS).flatMap(({ examples }) => Object.keys(examples)),
+  );
+  assert(!("/hypercore.v1.AppService/GetFolders" in paths));
+  for (const schema of Object.values<object>(components.schemas)) {
+    Object.assign(schema, { additionalProperties: false });
+  }
+  const ajv = new Ajv2020({ strict: false, validateFormats: false }).addSchema({ components }, "api");
+  const check = (path: string, { schema, example }: { schema: { $ref?: string }; example: unknown }) =>
+    assert(ajv.validate(schema.$ref ? `api${schema.$ref}` : schema, example), `${path}: ${ajv.errorsText()}`);
+  for (const [path, operations] of Object.entries<object>(paths)) {
+    for (const { tags: [group], parameters = [], requestBody } of Object.values(operations)) {
+      assert(tags.some(({ name }: { name: string }) => name === group), path);
+      for (const each of [...parameters, ...Object.values(requestBody?.content ?? {})]) check(path, each);
+      const method = methods.get(path);
+      if (method !== undefined) fromJson(method.input, requestBody.content["application/json"].example);
+    }
+  }
+  assert.equal(paths["/files"].put.requestBody.content["application/octet-stream"].schema.format, "binary");
+  assert(JSON_LINES in paths["/hypercore.v1.LogService/Read"].post.responses[200].content);
 });
 
 Deno.test("the OpenAPI document has unique operation ids, and the protos' comments", async () => {

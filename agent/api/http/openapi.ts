@@ -3,11 +3,14 @@ import {
   type DescMessage,
   type DescMethod,
   type DescService,
+  type JsonObject,
   ScalarType,
 } from "@bufbuild/protobuf";
 import { RolloutResultSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type AccessRule, callName } from "../../rpc/access.ts";
 import { isRollout, ROLLOUT_FAILED } from "../plain_rollouts.ts";
+import { isPlainStream, JSON_LINES } from "../plain_streams.ts";
+import { type GroupName, USER_CALLS } from "../user_calls.ts";
 
 /**
  * Names of the 64-bit fields that are strings in protobuf's JSON, but numbers in the HTTP API of the upstream
@@ -18,12 +21,13 @@ export const NUMBER_FIELDS: readonly string[] = ["generation", "created_at_ms", 
 /** Description of a path of the HTTP API, for the OpenAPI document. */
 export interface Operation {
   summary: string;
+  group: GroupName;
   /** HTTP methods that the path accepts. All have the same effect, except on a path that transfers a file. */
   methods: readonly string[];
   access: AccessRule;
   query?: readonly QueryParameter[];
   /** Message in the JSON body of the request. */
-  request?: DescMessage;
+  request?: { schema: DescMessage; example: JsonObject };
   /**
    * Type of the response. A protobuf message or a "string" is sent in the field `response` of a JSON object.
    * "file" means raw bytes, which GET returns and PUT replaces. The other values are the media type of the
@@ -37,6 +41,7 @@ export interface QueryParameter {
   name: string;
   description: string;
   required: boolean;
+  example: string | number;
   schema: Schema;
 }
 
@@ -48,7 +53,7 @@ type Schema = Record<string, unknown>;
 
 /**
  * Returns the OpenAPI 3.1 document of an agent. It describes `operations`, the paths of the HTTP API, and the
- * methods of `services` that accept plain JSON.
+ * methods of `services` that are meant for users.
  */
 export function openApiDocument(
   { version, operations, services, comments }: {
@@ -60,20 +65,20 @@ export function openApiDocument(
 ) {
   const plain = new Schemas({ isConnect: false, comments });
   const connect = new Schemas({ isConnect: true, comments });
-  const paths = Object.fromEntries([
-    ...Object.entries(operations).map((
-      [path, operation],
-    ) => [path, httpPath(operation, { path, schemas: plain })]),
-    ...services.flatMap(({ methods }) => methods).filter((method) =>
-      method.methodKind === "unary" || isRollout(method)
-    )
-      .map((
-        method,
-      ) => [
-        `/${method.parent.typeName}/${method.name}`,
-        connectPath(method, { schemas: connect, comments }),
-      ]),
-  ]);
+  const methods = new Map(services.flatMap(({ methods }) => methods).map((each) => [callName(each), each]));
+  const paths: Record<string, object> = {};
+  for (const [group, { examples }] of Object.entries(USER_CALLS)) {
+    for (const [call, example] of Object.entries<JsonObject>(examples)) {
+      const method = methods.get(call);
+      // An agent does not serve the methods of a feature that is turned off.
+      if (method === undefined) continue;
+      const described = connectPath(method, { group, example, schemas: connect, comments });
+      paths[`/${method.parent.typeName}/${method.name}`] = described;
+    }
+  }
+  for (const [path, operation] of Object.entries(operations)) {
+    paths[path] = httpPath(operation, { path, schemas: plain });
+  }
   return {
     openapi: "3.1.0",
     info: {
@@ -84,7 +89,7 @@ export function openApiDocument(
     },
     servers: [{ url: "http://127.0.0.1:8001", description: "HTTP API of the agent on this machine" }],
     security: [{ token: [] }],
-    tags: services.map(({ name, typeName }) => ({ name, description: comments[typeName] })),
+    tags: Object.entries(USER_CALLS).map(([name, { description }]) => ({ name, description })),
     paths,
     components: {
       securitySchemes: { token: { type: "http", scheme: "bearer", description: "An API token" } },
@@ -94,19 +99,20 @@ export function openApiDocument(
 }
 
 function httpPath(
-  { summary, methods, access, query = [], request, response }: Operation,
+  { summary, group, methods, access, query = [], request, response }: Operation,
   { path, schemas }: { path: string; schemas: Schemas },
 ) {
   const content = response === "file"
-    ? { "application/octet-stream": {} }
+    ? { "application/octet-stream": { schema: { type: "string", format: "binary" }, example: "Hello\n" } }
     : response === "text/plain" || response === "application/json"
     ? { [response]: {} }
     : json(object({ response: response === "string" ? STRING : schemas.of(response) }));
   const operation = {
+    tags: [group],
     summary,
     security: access.role === "none" ? [] : undefined,
     parameters: query.map((parameter) => ({ ...parameter, in: "query" })),
-    requestBody: request && { required: true, content: json(schemas.of(request)) },
+    requestBody: request && { required: true, content: json(schemas.of(request.schema), request.example) },
     responses: responses(content, object({ error: STRING })),
   };
   const named = (method: string) => ({ operationId: method + path.replace(/\W/g, "_"), ...operation });
@@ -120,9 +126,18 @@ function httpPath(
   };
 }
 
-function connectPath(method: DescMethod, { schemas, comments }: { schemas: Schemas; comments: Comments }) {
+function connectPath(
+  method: DescMethod,
+  { group, example, schemas, comments }: {
+    group: string;
+    example: JsonObject;
+    schemas: Schemas;
+    comments: Comments;
+  },
+) {
   const { parent, name, input, output } = method;
-  const content = json(schemas.of(isRollout(method) ? RolloutResultSchema : output));
+  const schema = schemas.of(isRollout(method) ? RolloutResultSchema : output);
+  const content = isPlainStream(method) && !isRollout(method) ? { [JSON_LINES]: { schema } } : json(schema);
   const failed = {
     description: "The change has begun, but it has failed or its outcome is unknown",
     content,
@@ -130,10 +145,10 @@ function connectPath(method: DescMethod, { schemas, comments }: { schemas: Schem
   return {
     post: {
       operationId: `${parent.name}_${name}`,
-      tags: [parent.name],
+      tags: [group],
       summary: callName(method),
       description: comments[`${parent.typeName}.${name}`],
-      requestBody: { required: true, content: json(schemas.of(input)) },
+      requestBody: { required: true, content: json(schemas.of(input), example) },
       responses: {
         ...responses(content, object({ code: STRING, message: STRING })),
         ...isRollout(method) && { [ROLLOUT_FAILED]: failed },
@@ -213,6 +228,6 @@ function object(properties: Record<string, Schema>): Schema {
   return { type: "object", properties };
 }
 
-function json(schema: Schema) {
-  return { "application/json": { schema } };
+function json(schema: Schema, example?: JsonObject) {
+  return { "application/json": { schema, example } };
 }

@@ -93,7 +93,7 @@ Deno.test("a call in the wrong protocol is answered with the reason", async () =
   const cases = [
     ["Exec", "json", /^415 .*it is a stream, which needs a gRPC or Connect client over HTTP\/2/],
     ["Exec", "connect+json", /^505 .*it is a stream/],
-    ["WatchEvents", "json", /^415 .*it is a stream.*no equivalent call with plain JSON/],
+    ["StreamLogs", "json", /^415 .*it is a stream.*no equivalent call with plain JSON/],
     ["ExecSync", "connect+json", /^415 .*send content-type application\/json/],
   ] as const;
   for (const [method, type, answer] of cases) {
