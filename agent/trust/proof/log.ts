@@ -304,7 +304,8 @@ function decode(bytes: Uint8Array): string {
   return new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
 }
 
-async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
+/** Reads `length` bytes from the position of a file, or fewer at its end. */
+export async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   let at = 0;
   while (at < length) {

@@ -1,11 +1,11 @@
 import { Buffer } from "node:buffer";
-import { open } from "node:fs/promises";
 import { fromJson, toJson } from "@bufbuild/protobuf";
 import { type UsageDay, UsageDaySchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { readAll } from "../proof/log.ts";
 import { DAY_MS, RETENTION_MS } from "./record.ts";
 
 /** Maximum total size of the signed sums on a node, with its copies, in bytes. The oldest days are deleted first. */
@@ -59,7 +59,7 @@ export class UsageStore {
     for await (const { name } of Deno.readDir(dir)) {
       if (!name.endsWith(SUFFIX)) continue;
       try {
-        await using file = await open(`${dir}/${name}`);
+        using file = await Deno.open(`${dir}/${name}`);
         const { day } = await readHead(file);
         store.#files.set(dayKey(day), { day, bytes: (await file.stat()).size });
       } catch (error) {
@@ -98,7 +98,7 @@ export class UsageStore {
     wanted: Pick<UsageDay, "nodeId" | "dayMs">,
     isWanted: (name: string) => boolean = () => true,
   ): AsyncGenerator<DayPart> {
-    await using file = await open(this.#path(wanted));
+    using file = await Deno.open(this.#path(wanted));
     const { day, headBytes, indexBytes } = await readHead(file);
     const index: { identity: string; records: [string, number][] } = JSON.parse(
       await readText(file, { at: headBytes, bytes: indexBytes }),
@@ -140,22 +140,23 @@ export class UsageStore {
   }
 }
 
-type OpenFile = Awaited<ReturnType<typeof open>>;
-
 interface Range {
   at: number;
   bytes: number;
 }
 
-async function readHead(file: OpenFile): Promise<{ day: UsageDay; headBytes: number; indexBytes: number }> {
-  const { buffer } = await file.read(Buffer.alloc(HEAD_BYTES), 0, HEAD_BYTES, 0);
+async function readHead(
+  file: Deno.FsFile,
+): Promise<{ day: UsageDay; headBytes: number; indexBytes: number }> {
+  const buffer = Buffer.from(await readAll(file, HEAD_BYTES));
   const headBytes = buffer.indexOf("\n") + 1;
   const { day, indexBytes } = JSON.parse(buffer.toString("utf8", 0, headBytes));
   return { day: fromJson(UsageDaySchema, day, { ignoreUnknownFields: true }), headBytes, indexBytes };
 }
 
-async function readText(file: OpenFile, { at, bytes }: Range): Promise<string> {
-  const { buffer, bytesRead } = await file.read(Buffer.alloc(bytes), 0, bytes, at);
-  if (bytesRead < bytes) throw new Error("a file with sums of usage is cut off");
-  return buffer.toString();
+async function readText(file: Deno.FsFile, { at, bytes }: Range): Promise<string> {
+  file.seekSync(at, Deno.SeekMode.Start);
+  const buffer = await readAll(file, bytes);
+  if (buffer.length < bytes) throw new Error("a file with sums of usage is cut off");
+  return new TextDecoder().decode(buffer);
 }
