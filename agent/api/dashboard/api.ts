@@ -54,8 +54,9 @@ export function isDenied(error: unknown): boolean {
   return ConnectError.from(error).code === Code.PermissionDenied;
 }
 
-/** Returns the error message of a failed call, as shown to the user. */
+/** Returns the message of an error, as shown to the user. */
 export function reasonOf(error: unknown): string {
+  if (error instanceof Error && !(error instanceof ConnectError)) return error.message;
   const { code, rawMessage } = ConnectError.from(error);
   if (rawMessage.startsWith("HTTP 403")) return "Cannot show this: your token does not permit it";
   return code === Code.Unknown ? "Cannot reach the agent" : rawMessage;

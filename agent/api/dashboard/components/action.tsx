@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { type Action, actions, type Outcome, type RunOptions, useActions } from "./actions.ts";
+import type { Outcome } from "../outcomes.ts";
+import { type Action, actions, type RunOptions, useActions } from "./actions.ts";
 import { Icon, type IconName } from "./icon.tsx";
 import { Notices } from "./notices.tsx";
 import { type Preview, usePlan, type Values } from "./use_plan.ts";

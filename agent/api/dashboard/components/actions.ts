@@ -4,19 +4,13 @@
 import type { CallOptions } from "@connectrpc/connect";
 import { useEffect, useReducer } from "preact/hooks";
 import { reasonOf } from "../api.ts";
+import type { Outcome, Report } from "../outcomes.ts";
 
 /** Maximum number of progress messages of an action. Older ones are removed. */
 const MAX_STEPS = 12;
 
-/** Result of an action that succeeded. A result with warnings stays visible until the user dismisses it. */
-export interface Outcome {
-  text: string;
-  warnings: readonly string[];
-}
-
 export interface RunOptions {
-  /** Adds a line to the displayed progress. */
-  report: (step: string) => void;
+  report: Report;
   /** Options for the one call to the agent that performs the action. */
   call: CallOptions;
 }

@@ -4,6 +4,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { backupWarnings, restoreWarnings } from "../outcomes.ts";
 
 /**
  * How often the list of an application's backups is refreshed to show new scheduled ones, in milliseconds.
@@ -28,22 +29,13 @@ export function AppBackups({ application }: { application: string }) {
         title={`Back up ${application}?`}
         confirm="Back up now"
         run={async (_form, { call }) => {
-          const { moment: restorePoint, folders, unprotectedPaths } = await api.apps.backup(
-            { application },
-            call,
-          );
-          setMadeAtMs(restorePoint!.atMs);
-          if (unprotectedPaths.length > 0) {
-            throw new Error(
-              `The restore point is stored, but it lacks the files in ${unprotectedPaths.join(", ")}. ` +
-                'As root in the directory of the project, run "hypercore up" with --backup to include them, ' +
-                "or with --exclude-folder to leave them out.",
-            );
-          }
-          return [
-            `${application} is backed up on ${restorePoint!.nodes.join(", ")}`,
-            ...folders.map((path) => `${path} is a bind mount, which backups do not include`),
-          ].join("; ");
+          const done = await api.apps.backup({ application }, call);
+          const { atMs, nodes } = done.moment!;
+          setMadeAtMs(atMs);
+          return {
+            text: `${application} is backed up on ${nodes.join(", ")}`,
+            warnings: backupWarnings(done),
+          };
         }}
       >
         <p>All its volumes are backed up at the same point in time.</p>
@@ -98,14 +90,10 @@ function RestorePoint(
                 { application, atMs, acceptsUnknownImages: !hasImages },
                 call,
               );
-              return [
-                `${application} was restored from the backup of ` +
-                `${new Date(Number(done.atMs)).toLocaleString()}`,
-                ...done.problems,
-                ...done.advice,
-                ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
-                ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
-              ].join("; ");
+              return {
+                text: `${application} was restored from the backup of ${date.toLocaleString()}`,
+                warnings: restoreWarnings(done),
+              };
             }}
           >
             {folders.length > 0 && (

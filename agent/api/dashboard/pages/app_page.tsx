@@ -1,8 +1,6 @@
 import { useState } from "preact/hooks";
 import type {
   RevisionState,
-  RolloutEvent,
-  RolloutOutcome,
   ServiceChange,
   ServiceState,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -15,7 +13,8 @@ import { AppLog, type LogChoice } from "./app_log.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "../cluster.ts";
-import { formatTime } from "../format.ts";
+import { formatCount, formatTime } from "../format.ts";
+import { followRollout } from "../outcomes.ts";
 import { removalText } from "./removal_text.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
@@ -119,11 +118,11 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
             replicas: { [service.name]: count },
             allowsSharedWrites: form.has("sharedWrites"),
           };
-          await follow(api.apps.scale(request, call), report).catch((cause) => {
+          const { warnings } = await followRollout(api.apps.scale(request, call), report).catch((cause) => {
             if (tagOf(cause) !== "shared-writes") throw cause;
             throw new Error(SHARED_WRITES, { cause });
           });
-          return `${service.name} has ${count} replicas`;
+          return { text: `${service.name} has ${formatCount(count, "replica")}`, warnings };
         }}
       >
         <label>
@@ -169,8 +168,8 @@ function Revision(
                 acceptsLaterData: form.has("later-data"),
                 acceptsWeakerRoutes: form.has("weaker-routes"),
               };
-              await follow(api.apps.rollback(request, call), report);
-              return `${name} was rolled back to revision ${number}`;
+              const { warnings } = await followRollout(api.apps.rollback(request, call), report);
+              return { text: `${name} was rolled back to revision ${number}`, warnings };
             }}
           >
             <p>The services get their earlier images and settings. Their data stays as it is.</p>
@@ -221,8 +220,8 @@ function AppActions({ name }: { name: string }) {
         title={`Restart all replicas of ${name}?`}
         confirm="Restart"
         run={async (_form, { report, call }) => {
-          await follow(api.apps.restart({ application: name }, call), report);
-          return `${name} was restarted`;
+          const { warnings } = await followRollout(api.apps.restart({ application: name }, call), report);
+          return { text: `${name} was restarted`, warnings };
         }}
       >
         <p>
@@ -238,12 +237,12 @@ function AppActions({ name }: { name: string }) {
         confirm={`Remove ${name}`}
         run={async (form, { report, call }) => {
           const removeVolumes = form.has("volumes");
-          const outcome = await follow(
+          const outcome = await followRollout(
             api.apps.remove({ application: name, removeVolumes }, call),
             report,
           );
-          location.hash = linkTo("apps");
-          return removalText(name, outcome?.volumes ?? []);
+          if (location.hash === linkTo("apps", name)) location.hash = linkTo("apps");
+          return { text: removalText(name, outcome.volumes), warnings: outcome.warnings };
         }}
       >
         <p>All its replicas stop, and its revisions are deleted.</p>
@@ -254,25 +253,4 @@ function AppActions({ name }: { name: string }) {
       </ActionButton>
     </>
   );
-}
-
-/**
- * Passes each step of a rollout to `report`, and returns the rollout's outcome. Throws an Error with the
- * reason if the rollout fails.
- */
-async function follow(
-  events: AsyncIterable<RolloutEvent>,
-  report: (step: string) => void,
-): Promise<RolloutOutcome | undefined> {
-  for await (const { event } of events) {
-    if (event.case === "step") {
-      const { service, slot, text } = event.value;
-      report(`${service}${slot === 0 ? "" : ` ${slot}`}: ${text}`);
-    }
-    if (event.case === "outcome") {
-      const { problem, logs } = event.value;
-      if (problem === "") return event.value;
-      throw new Error(logs === "" ? problem : `${problem}\n${logs}`);
-    }
-  }
 }

@@ -3,6 +3,7 @@ import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
 import { Chart } from "../components/chart.tsx";
 import { formatBytes, formatCpus, formatMib, formatMs, formatRate } from "../format.ts";
+import { followMoves } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
 import { WorkloadTable } from "./workload_list.tsx";
@@ -28,7 +29,7 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
         <Status status={cordoned && status === "live" ? "cordoned" : status} />
         {status === "live" && (
           <div class="actions">
-            <NodeActions name={name} cordoned={cordoned} />
+            <NodeActions cluster={cluster} name={name} cordoned={cordoned} />
           </div>
         )}
       </div>
@@ -87,7 +88,7 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
   );
 }
 
-function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
+function NodeActions({ cluster, name, cordoned }: { cluster: Cluster; name: string; cordoned: boolean }) {
   if (cordoned) {
     return (
       <ActionButton
@@ -120,12 +121,8 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
         title={`Move all workloads away from ${name}?`}
         confirm="Drain"
         run={async (_form, { report, call }) => {
-          let failed = 0;
-          for await (const { id, step, node, detail } of api.admin.drain({ node: name }, call)) {
-            report(`${id}: ${step} ${node} ${detail}`.trim());
-            if (step === "failed") failed++;
-          }
-          if (failed > 0) throw new Error(`${failed} workloads or volumes could not move`);
+          const titleOf = (id: string) => cluster.workloadTitle(id);
+          await followMoves(api.admin.drain({ node: name }, call), { report, titleOf });
           return `${name} is drained`;
         }}
       >

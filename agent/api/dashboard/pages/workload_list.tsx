@@ -7,7 +7,8 @@ import type { RunOptions } from "../components/actions.ts";
 import { Spark } from "../components/chart.tsx";
 import { Status, statusOf } from "../components/status.tsx";
 import { type Column, Table } from "../components/table.tsx";
-import { formatBytes, formatCount, formatCpus, formatDuration, formatMib, formatRate } from "../format.ts";
+import { formatCount, formatCpus, formatDuration, formatMib, formatRate } from "../format.ts";
+import { followSpawn } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 
 export function WorkloadList({ cluster }: { cluster: Cluster }) {
@@ -187,13 +188,6 @@ async function spawn(
     node: text("node"),
     ports: hostPort === 0 ? {} : { [hostPort]: port },
   };
-  for await (const { event } of api.workloads.spawn(request, call)) {
-    if (event.case === "step") report(event.value);
-    if (event.case === "pull") {
-      const { status, bytes, totalBytes } = event.value;
-      report(`${status} ${formatBytes(bytes)} of ${formatBytes(totalBytes)}`);
-    }
-    if (event.case === "result") return `${request.name || event.value.id} runs on ${event.value.node}`;
-  }
-  throw new Error("The agent closed the connection before the workload had started");
+  const { id, node } = await followSpawn(api.workloads.spawn(request, call), report);
+  return `${request.name || id} runs on ${node}`;
 }

@@ -14,6 +14,7 @@ import {
 } from "../format.ts";
 import { LogView } from "./log_view.tsx";
 import { TerminalSection } from "./terminal.tsx";
+import { followMoves } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
 
@@ -184,12 +185,8 @@ function WorkloadActions(
           title={`Move ${title} to another node?`}
           confirm="Move"
           run={async (form, { report, call }) => {
-            for await (
-              const { step, node, detail } of api.admin.move({ id, to: String(form.get("to")) }, call)
-            ) {
-              if (step === "failed") throw new Error(detail);
-              report(`${step} ${node} ${detail}`.trim());
-            }
+            const events = api.admin.move({ id, to: String(form.get("to")) }, call);
+            await followMoves(events, { report, titleOf: () => title });
             return `${title} was moved`;
           }}
         >
