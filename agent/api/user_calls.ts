@@ -104,6 +104,7 @@ export const USER_CALLS = {
     description: "What applications have used, and the signed records of it.",
     examples: {
       "UsageService/Get": { name: "acme-shop" },
+      "UsageService/Export": { name: "acme-shop" },
       "StatsService/Read": {},
       "ProofService/Verify": { id: "acme-shop" },
       "ProofService/Export": { id: "acme-shop" },

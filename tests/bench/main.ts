@@ -32,6 +32,7 @@ import { groupsBench } from "./failover/groups.ts";
 import { powerCutBench } from "./failover/power_cut.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
+import { usageBench } from "./usage/mod.ts";
 import { vmBench } from "./vm.ts";
 import { vmSleepBench } from "./vm_sleep.ts";
 import { volumesBench } from "./volumes.ts";
@@ -51,6 +52,7 @@ const BENCHES = {
   apps: { title: "Applications", run: appsBench },
   deploy: { title: "Deployments", run: () => deployBench() },
   policy: { title: "Policy", run: () => Promise.resolve(policyBench()) },
+  usage: { title: "Usage over 90 days", run: usageBench },
   proxy: { title: "Proxy", run: () => proxyBench() },
   requests: { title: "Proxy, compared with an earlier build", run: () => proxyChangeBench() },
   hono: { title: "Proxy, compared with one on Hono", run: () => honoBench() },

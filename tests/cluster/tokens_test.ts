@@ -54,7 +54,7 @@ const READ = words(`
   SettingsService/List
   StatsService/Read
   TokenService/Show
-  UsageService/Get
+  UsageService/Export UsageService/Get
   VolumeService/List VolumeService/ListOperations
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);

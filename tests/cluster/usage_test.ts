@@ -53,6 +53,19 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
     assert.match(await run(`usage blog ${token}`, 1), /the name must begin with "acme-"/);
   });
 
+  await t.step("such a token exports only its scope, and the file verifies", async () => {
+    const file = `${n1.dataDir}/export.jsonl`;
+    assert.match(await run(`usage blog --export ${file} ${token}`, 1), /the name must begin with "acme-"/);
+    await run(`usage --since 1d --export ${file} ${token}`);
+    assert.doesNotMatch(await Deno.readTextFile(file), /blog/);
+    const verified = JSON.parse(await run(`proof verify ${file} --node-id ${n1.identity.nodeId} --json`));
+    assert.deepEqual([verified.result, verified.usage.length, verified.usage[0].name], [
+      "VALID",
+      1,
+      "acme-shop",
+    ]);
+  });
+
   await t.step("a bad name or period is rejected", async () => {
     assert.match(await run("usage acme-shop/web", 1), /not the name of an application/);
     assert.match(await run("usage --since 1h --until 2h", 1), /must start before it ends/);

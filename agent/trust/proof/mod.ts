@@ -134,7 +134,7 @@ export function openProofs(
         },
       });
       // The collector applies the scope, because only the logs say whose a removed workload was.
-      const inspect: AccessRule = { role: "read", scope: "request" };
+      const inspect: AccessRule = { role: "read", scope: "any" };
       return {
         queries: new ProofQueries({
           recorder,

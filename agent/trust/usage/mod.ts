@@ -25,6 +25,7 @@ import { ProofLogs, PROOFS_DIR } from "../proof/log.ts";
 import type { ProofRecorder } from "../proof/recorder.ts";
 import { ClusterUsage } from "./cluster_usage.ts";
 import { copyService, sendCopies } from "./copies.ts";
+import { exportUsage } from "./export.ts";
 import { Meter } from "./meter.ts";
 import type { NameOwners } from "./owners.ts";
 import { measureTraffic, measureVolumes, nameOfWorkload, type UsageSources } from "./sources.ts";
@@ -41,6 +42,8 @@ const MEASURE_INTERVAL_MS = 60_000;
 const MEASURES_PER_SEND = 5;
 /** Maximum number of concurrent calls that read usage. Further calls get `resource_exhausted`. */
 const MAX_USAGE_CALLS = 8;
+/** Maximum number of concurrent exports, each of which holds its file in memory. */
+const MAX_USAGE_EXPORTS = 4;
 
 export interface UsageOptions extends Omit<UsageSources, "log"> {
   identity: NodeIdentity;
@@ -80,14 +83,20 @@ export class NodeUsage implements Feature {
       nowMs: Date.now,
     });
     const slots = new Slots("calls for usage", MAX_USAGE_CALLS);
+    const exportSlots = new Slots("exports of usage", MAX_USAGE_EXPORTS);
     this.clientApis = [clientApi(UsageService, {
       methods: {
         async get(request, context) {
           using _slot = slots.take(slotHolder(context));
           return await usage.totals(request, { scope: scopeOf(context), signal: context.signal });
         },
+        async export(request, context) {
+          using _slot = exportSlots.take(slotHolder(context));
+          const reader = { scope: scopeOf(context), signal: context.signal };
+          return { file: await exportUsage(request, { ...reader, usage, identity: options.identity }) };
+        },
       },
-      access: { get: { role: "read", scope: "request" } },
+      access: { get: { role: "read", scope: "request" }, export: { role: "read", scope: "request" } },
       fields: [rules(GetUsageRequestSchema, {
         name: ({ name }, scope) => void (name !== "" && scope.requireName("show the usage of", name)),
         ...all("free", "sinceMs untilMs"),

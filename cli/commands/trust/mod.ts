@@ -28,6 +28,10 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
       ),
     )
     .addOption(parsed("--until <time>", "end of the period (default: now)", parsePointInTime))
+    .addOption(
+      new Option("--export <file>", "write the signed records to this new file, for `proof verify`")
+        .conflicts("json"),
+    )
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { usage } = await import("./usage.ts");
@@ -110,23 +114,30 @@ function addProofCommands(program: Command, io: Io, finish: Finish): void {
       finish(await proofShow(id, options, io));
     });
   ofWorkload("verify").description(
-    "verify the signatures of a workload's proofs, from the cluster or from an exported file",
+    "verify the proofs of all runs of a workload or service, or an exported file given by its path",
   )
-    .addOption(new Option("--file <file>", "verify this file from `proof export`; needs no running agent"))
+    .addOption(
+      new Option(
+        "--file <file>",
+        "verify this file from `proof export` or `usage --export`; needs no running agent",
+      ),
+    )
     .addOption(
       new Option(
         "--public-key <key>",
-        "with --file: public key that must have signed the proofs, in base64 or as a PEM file",
+        "for a file: public key of the node that you trust, in base64 or as a PEM file",
       ),
     )
-    .addOption(new Option("--node-id <id>", "with --file: id of the node that must have signed the proofs"))
+    .addOption(
+      new Option("--node-id <ids>", "for a file: ids of the nodes that you trust, separated by commas"),
+    )
     .addOption(new Option("--hash <hash>", "fail unless one of the proofs has this hash"))
     .action(async (id, options) => {
       const { proofVerify } = await import("./proof.ts");
       finish(await proofVerify(id, options, io));
     });
   ofWorkload("export").description(
-    "print all of a workload's proofs with the signing node's public key, for verification elsewhere",
+    "print the proofs of all runs of a workload or service, for verification elsewhere",
   )
     .addOption(new Option("-o, --output <file>", "write to this new file instead of standard output"))
     .action(async (id, options) => {

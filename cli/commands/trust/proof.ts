@@ -4,9 +4,13 @@ import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { printDone } from "../../output/done.ts";
 import { formatTable, formatTime, printable } from "../../output/mod.ts";
+import { writeExport } from "./export_file.ts";
 import type { FileVerdict } from "./proof_file.ts";
+import { usageJson, usageText } from "./usage.ts";
+
+/** Options of a call whose time grows with the number of logs. The agent has a deadline for each log. */
+const COLLECTING = { timeoutMs: 0 };
 
 export interface ProofOptions extends ClientOptions {
   id?: string;
@@ -81,7 +85,7 @@ export async function proofVerify(
   }
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
-  const answer = await api.client(ProofService).verify({ id, proofHash: options.hash ?? "" })
+  const answer = await api.client(ProofService).verify({ id, proofHash: options.hash ?? "" }, COLLECTING)
     .catch(api.failure(`Cannot verify the proofs of "${id}"`));
   return await printVerdict({ verdict: answer }, options, io);
 }
@@ -100,29 +104,16 @@ export async function proofExport(
 ): Promise<number> {
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
-  const { file } = await api.client(ProofService).export({ id })
+  const { file } = await api.client(ProofService).export({ id }, COLLECTING)
     .catch(api.failure(`Cannot export the proofs of "${id}"`));
   if (options.output === undefined) await io.out(file);
   else await writeExport(file, { path: options.output, what: `the proofs of "${id}"` }, io);
   return exitCode.ok;
 }
 
-/** Writes an export to a new file. `what` names the content for the user. */
-export async function writeExport(
-  file: Uint8Array,
-  { path, what }: { path: string; what: string },
-  io: Io,
-): Promise<void> {
-  await Deno.writeFile(path, file, { createNew: true }).catch((error: Error) => {
-    const reason = error instanceof Deno.errors.AlreadyExists ? "it exists already" : error.message;
-    throw new CommandError(`Cannot write "${path}": ${reason}`, exitCode.failed, { cause: error });
-  });
-  await printDone(`Wrote ${what} to ${path}.`, io);
-}
-
 /** Prints the result of a proof verification. Returns the exit code, which is 0 only for VALID. */
 async function printVerdict(
-  { verdict, note }: FileVerdict,
+  { verdict, usage, note }: FileVerdict,
   options: { json?: true },
   io: Io,
 ): Promise<number> {
@@ -130,8 +121,9 @@ async function printVerdict(
   if (options.json) {
     const shown = {
       result,
-      workload: workloadId,
-      node: nodeId,
+      ...(usage
+        ? { exportedBy: usage.exportedBy, ...usageJson(usage.report) }
+        : { workload: workloadId, node: nodeId }),
       ...(reason !== "" && { reason }),
       ...(badSeq > 0n && { badSeq: Number(badSeq) }),
       ...(verdict.verifiedBy !== "" && { verifiedBy: verdict.verifiedBy }),
@@ -174,7 +166,11 @@ async function printVerdict(
         `last hash ${summary.lastHash}`,
       );
     }
-    await io.out(`${lines.join("\n")}\n${parts.length > 1 ? `\n${partsTable(parts)}` : ""}`);
+    await io.out(`${lines.join("\n")}\n`);
+    if (parts.length > 1) await io.out(`\n${partsTable(parts)}`);
+    if (usage !== undefined) {
+      await io.out(`Exported by node ${usage.exportedBy}.\n${usageText(usage.report)}`);
+    }
   }
   if (note !== undefined && (result === "VALID" || result === "INCOMPLETE")) {
     await io.err(`hypercore: ${note}\n`);

@@ -5,6 +5,7 @@ import {
   type VerifyProofResponse,
   VerifyProofResponseSchema,
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import type { GetUsageResponse } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import {
   fromBase64,
   type IdentityClaim,
@@ -22,6 +23,7 @@ import {
   type SealedFile,
 } from "../../../agent/trust/proof/sealed_file.ts";
 import { verifyLines } from "../../../agent/trust/proof/verifier.ts";
+import { verifyUsage } from "../../../agent/trust/usage/export.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
@@ -29,6 +31,8 @@ import { printable } from "../../output/mod.ts";
 /** Result of verifying an exported file. */
 export interface FileVerdict {
   verdict: VerifyProofResponse;
+  /** The totals and the exporting node's id, if the file is a genuine export of usage. */
+  usage?: { report: GetUsageResponse; exportedBy: string };
   /** Warning that no public key or node id was given, so that anyone could have written the file. */
   note?: string;
 }
@@ -39,7 +43,7 @@ interface Anchors {
   key?: Uint8Array;
 }
 
-/** Verifies a file from `proof export`, without an agent. */
+/** Verifies a file from `proof export` or `usage --export`, without an agent. */
 export async function verifyFile(
   file: string,
   options: { publicKey?: string; nodeId?: string; hash?: string },
@@ -54,7 +58,19 @@ export async function verifyFile(
   const note = key === undefined && options.nodeId === undefined
     ? `the signer ${read.exporter.nodeId} was not compared with a node you trust; get that node's id with "hypercore node identity show", and pass it as --node-id`
     : undefined;
-  return { verdict: verifyProofs(read, options.hash), note };
+  if (read.format === PROOFS_FORMAT) return { verdict: verifyProofs(read, options.hash), note };
+  if (options.hash !== undefined) {
+    throw new UsageError("--hash applies to proofs, but the file contains usage");
+  }
+  const report = verifyUsage(read);
+  if ("reason" in report) return { verdict: invalid(report.reason) };
+  const verdict = create(
+    VerifyProofResponseSchema,
+    report.gaps.length === 0
+      ? { result: "VALID" }
+      : { result: "INCOMPLETE", reason: "the records are genuine, but there are gaps" },
+  );
+  return { verdict, usage: { report, exportedBy: read.exporter.nodeId }, note };
 }
 
 /** Opens a sealed file. A file of release 0.5.0 has one log and no seal, and counts as exported by the log's node. */

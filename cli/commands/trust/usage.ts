@@ -1,4 +1,4 @@
-import { toJson } from "@bufbuild/protobuf";
+import { type JsonObject, toJson } from "@bufbuild/protobuf";
 import {
   type GetUsageResponse,
   GetUsageResponseSchema,
@@ -9,28 +9,40 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatBytes, formatTable, printable } from "../../output/mod.ts";
+import { writeExport } from "./export_file.ts";
 
 export interface UsageOptions extends ClientOptions {
   since?: number;
   until?: number;
   json?: true;
+  export?: string;
 }
 
 /** Runs `hypercore usage [APP]`. Prints what applications and single workloads have used in a period. */
 export async function usage(name: string | undefined, options: UsageOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  const report = await api.client(UsageService).get({ name, sinceMs: options.since, untilMs: options.until })
-    .catch(api.failure(name === undefined ? "Cannot show usage" : `Cannot show the usage of "${name}"`));
-  await printUsage(report, options, io);
+  const client = api.client(UsageService);
+  const request = { name, sinceMs: options.since, untilMs: options.until };
+  // The time grows with the period. The agent has a deadline for each node that it reads from.
+  const call = { timeoutMs: 0 };
+  const what = name === undefined ? "usage" : `the usage of "${name}"`;
+  if (options.export !== undefined) {
+    const { file } = await client.export(request, call).catch(api.failure(`Cannot export ${what}`));
+    await writeExport(file, { path: options.export, what }, io);
+    return exitCode.ok;
+  }
+  const report = await client.get(request, call).catch(api.failure(`Cannot show ${what}`));
+  await io.out(options.json ? `${JSON.stringify(usageJson(report), null, 2)}\n` : usageText(report));
   return exitCode.ok;
 }
 
-/** Prints the totals of a period and its gaps, as a table or as the JSON of the API. */
-export async function printUsage(report: GetUsageResponse, options: { json?: true }, io: Io): Promise<void> {
-  if (options.json) {
-    const json = toJson(GetUsageResponseSchema, report, { alwaysEmitImplicit: true });
-    return await io.out(`${JSON.stringify(json, null, 2)}\n`);
-  }
+/** Returns the totals of a period and its gaps as the JSON of the API. */
+export function usageJson(report: GetUsageResponse): JsonObject {
+  return toJson(GetUsageResponseSchema, report, { alwaysEmitImplicit: true }) as JsonObject;
+}
+
+/** Returns the totals of a period as a table, followed by the gaps. */
+export function usageText(report: GetUsageResponse): string {
   const period = `from ${minute(report.sinceMs)} to ${minute(report.untilMs)}`;
   const rows = report.usage.map((each) => [
     each.ownedSinceMs > 0 ? `${each.name} (since ${minute(each.ownedSinceMs)})` : each.name,
@@ -49,7 +61,7 @@ export async function printUsage(report: GetUsageResponse, options: { json?: tru
     `Gap: the usage on node "${printable(node)}" from ${minute(sinceMs)} to ${minute(untilMs)} is missing: ` +
     `${printable(reason)}\n`
   );
-  await io.out(totals + gaps.join(""));
+  return totals + gaps.join("");
 }
 
 /** Formats a time to the minute, in UTC. */

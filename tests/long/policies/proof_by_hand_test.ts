@@ -5,28 +5,8 @@ import { entryLine, peekLine, signBody } from "../../../agent/trust/proof/entry.
 import { exportText } from "../../../agent/trust/proof/export.ts";
 import { PROOFS_FORMAT, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
 import { followingBody, testLog } from "../../../agent/trust/proof/testing.ts";
-
-const GUIDE = new URL("../../../docs/reference/proofs.md", import.meta.url).pathname;
-
-/** Runs the verification script of docs/reference/proofs.md on an exported log. */
-async function byHand(text: string | Uint8Array): Promise<{ code: number; out: string }> {
-  const script = /^## Verify with standard tools$[\s\S]*?^```sh\n([\s\S]*?)^```$/m.exec(
-    await Deno.readTextFile(GUIDE),
-  )![1];
-  const dir = await Deno.makeTempDir();
-  try {
-    await Deno.writeFile(
-      `${dir}/proofs.jsonl`,
-      typeof text === "string" ? new TextEncoder().encode(text) : text,
-    );
-    const { code, stdout, stderr } = await new Deno.Command("/bin/sh", {
-      args: ["-c", script, "check", `${dir}/proofs.jsonl`],
-    }).output();
-    return { code, out: new TextDecoder().decode(stdout) + new TextDecoder().decode(stderr) };
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
-}
+import { testExport } from "../../../agent/trust/usage/testing.ts";
+import { verifyByHand } from "./by_hand.ts";
 
 Deno.test("proofs are verified with jq and openssl as documented, forged ones are detected", async () => {
   const identity = memoryIdentity();
@@ -38,7 +18,7 @@ Deno.test("proofs are verified with jq and openssl as documented, forged ones ar
   const short = compact([...lines, entryLine(next)], { identity, nowMs: 9_000_000, keptBytes: 2_500 });
   for (const log of [[...lines, entryLine(next)], short]) {
     const text = exportText({ claim: identity, workload: "00000000000a", lines: log });
-    assert.deepEqual(await byHand(text), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
+    assert.deepEqual(await verifyByHand(text), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
     if (log === short) continue;
     const forgeries: [string, RegExp][] = [
       [
@@ -58,7 +38,7 @@ Deno.test("proofs are verified with jq and openssl as documented, forged ones ar
     ];
     for (const [forged, reason] of forgeries) {
       assert.notEqual(forged, text);
-      const { code, out } = await byHand(forged);
+      const { code, out } = await verifyByHand(forged);
       assert.equal(code, 1, out);
       assert.match(out, reason);
     }
@@ -72,7 +52,7 @@ async function assertChangesFail(file: Uint8Array): Promise<void> {
   const edges = Array.from(text.matchAll(/\n|(?<=hypercore-\w+\/)\d|.(?===)/g), ({ index }) => index);
   const spread = Array.from({ length: 24 }, (_, i) => Math.floor(i * file.length / 24));
   for (const at of [...edges, ...spread]) {
-    const { code, out } = await byHand(file.with(at, file[at] ^ 3));
+    const { code, out } = await verifyByHand(file.with(at, file[at] ^ 3));
     assert.notEqual(code, 0, `byte ${at}: ${out}`);
   }
 }
@@ -82,13 +62,25 @@ Deno.test("the documented script verifies the logs of several nodes and their se
   const sections = [identity, other].map((claim) => ({ claim, lines: testLog(claim, 2) }));
   const seal = (missing: string[]) =>
     sealFile({ format: PROOFS_FORMAT, about: { missing }, sections }, { identity, nowMs: 1 });
-  assert.deepEqual(await byHand(seal([])), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
-  assert.deepEqual(await byHand(seal(["run 3"])), {
+  assert.deepEqual(await verifyByHand(seal([])), { code: 0, out: `VALID, exported by ${identity.nodeId}\n` });
+  assert.deepEqual(await verifyByHand(seal(["run 3"])), {
     code: 1,
     out: `INCOMPLETE, exported by ${identity.nodeId}: run 3\n`,
   });
   const lines = new TextDecoder().decode(seal([])).split("\n");
-  assert.equal((await byHand(lines.toSpliced(-2, 1).join("\n"))).out, "INVALID: the seal\n");
-  assert.equal((await byHand(lines.toSpliced(1, 1).join("\n"))).out, "INVALID: there is no seal\n");
+  assert.equal((await verifyByHand(lines.toSpliced(-2, 1).join("\n"))).out, "INVALID: the seal\n");
+  assert.equal((await verifyByHand(lines.toSpliced(1, 1).join("\n"))).out, "INVALID: there is no seal\n");
   await assertChangesFail(seal([]));
+});
+
+Deno.test("the documented script verifies exported usage, and prints its CPU time", async () => {
+  const nodes = [memoryIdentity(), memoryIdentity()];
+  const file = await testExport(nodes, { days: [0, 1] });
+  const by = `exported by ${nodes[0].nodeId}`;
+  assert.deepEqual(await verifyByHand(file), { code: 0, out: `shop 108 CPU seconds\nVALID, ${by}\n` });
+  const gapped = await verifyByHand(await testExport(nodes, { days: [0], hasGap: true }));
+  assert.deepEqual(gapped, { code: 1, out: `shop 36 CPU seconds\nINCOMPLETE, ${by}: node n2: it is down\n` });
+  const twice = await verifyByHand(await testExport(nodes, { days: [0, 0] }));
+  assert.equal(twice.out, "INVALID: a record appears twice\n");
+  await assertChangesFail(file);
 });

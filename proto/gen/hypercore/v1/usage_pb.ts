@@ -10,7 +10,26 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/usage.proto.
  */
 export const file_hypercore_v1_usage: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSJDCg9HZXRVc2FnZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIQCghzaW5jZV9tcxgCIAEoARIQCgh1bnRpbF9tcxgDIAEoASKAAQoQR2V0VXNhZ2VSZXNwb25zZRIQCghzaW5jZV9tcxgBIAEoARIQCgh1bnRpbF9tcxgCIAEoARIiCgV1c2FnZRgDIAMoCzITLmh5cGVyY29yZS52MS5Vc2FnZRIkCgRnYXBzGAQgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlR2FwIsQBCgVVc2FnZRIMCgRuYW1lGAEgASgJEhYKDm93bmVkX3NpbmNlX21zGAIgASgBEhcKD3J1bm5pbmdfc2Vjb25kcxgDIAEoARITCgtjcHVfc2Vjb25kcxgEIAEoARIYChBtZW1vcnlfZ2liX2hvdXJzGAUgASgBEhgKEHZvbHVtZV9naWJfaG91cnMYBiABKAESGAoQbmV0d29ya19pbl9ieXRlcxgHIAEoARIZChFuZXR3b3JrX291dF9ieXRlcxgIIAEoASJdCghVc2FnZUdhcBIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIc2luY2VfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESDgoGcmVhc29uGAUgASgJIp8BCghVc2FnZURheRIPCgdub2RlX2lkGAEgASgJEhEKCW5vZGVfbmFtZRgCIAEoCRIOCgZkYXlfbXMYAyABKAESEAoIZmlyc3RfbXMYBCABKAESFAoMd2FzX3VwZ3JhZGVkGAUgASgIEhIKCndyaXR0ZW5fbXMYBiABKAESDwoHaXNfbGFzdBgHIAEoCBISCgpjb3VudGVkX21zGAggASgBIicKFExpc3RVc2FnZURheXNSZXF1ZXN0Eg8KB3JlZnJlc2gYASABKAgiZQoVTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDwoHcHJvYmxlbRgCIAEoCRIVCg1rZWVwc19mcm9tX21zGAMgASgBIkcKEFJlYWRVc2FnZVJlcXVlc3QSJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRINCgVuYW1lcxgCIAEoCSJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMlQKDFVzYWdlU2VydmljZRJECgNHZXQSHS5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVzcG9uc2Uy8AEKEFVzYWdlQ29weVNlcnZpY2USUwoITGlzdERheXMSIi5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEkEKBFJlYWQSHi5oeXBlcmNvcmUudjEuUmVhZFVzYWdlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQwARJECgVTdG9yZRIXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQaIC5oeXBlcmNvcmUudjEuU3RvcmVVc2FnZVJlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSIjChNFeHBvcnRVc2FnZVJlc3BvbnNlEgwKBGZpbGUYASABKAwiQwoPR2V0VXNhZ2VSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIc2luY2VfbXMYAiABKAESEAoIdW50aWxfbXMYAyABKAEigAEKEEdldFVzYWdlUmVzcG9uc2USEAoIc2luY2VfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAESIgoFdXNhZ2UYAyADKAsyEy5oeXBlcmNvcmUudjEuVXNhZ2USJAoEZ2FwcxgEIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZUdhcCLEAQoFVXNhZ2USDAoEbmFtZRgBIAEoCRIWCg5vd25lZF9zaW5jZV9tcxgCIAEoARIXCg9ydW5uaW5nX3NlY29uZHMYAyABKAESEwoLY3B1X3NlY29uZHMYBCABKAESGAoQbWVtb3J5X2dpYl9ob3VycxgFIAEoARIYChB2b2x1bWVfZ2liX2hvdXJzGAYgASgBEhgKEG5ldHdvcmtfaW5fYnl0ZXMYByABKAESGQoRbmV0d29ya19vdXRfYnl0ZXMYCCABKAEiXQoIVXNhZ2VHYXASDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhAKCHNpbmNlX21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEg4KBnJlYXNvbhgFIAEoCSKfAQoIVXNhZ2VEYXkSDwoHbm9kZV9pZBgBIAEoCRIRCglub2RlX25hbWUYAiABKAkSDgoGZGF5X21zGAMgASgBEhAKCGZpcnN0X21zGAQgASgBEhQKDHdhc191cGdyYWRlZBgFIAEoCBISCgp3cml0dGVuX21zGAYgASgBEg8KB2lzX2xhc3QYByABKAgSEgoKY291bnRlZF9tcxgIIAEoASInChRMaXN0VXNhZ2VEYXlzUmVxdWVzdBIPCgdyZWZyZXNoGAEgASgIImUKFUxpc3RVc2FnZURheXNSZXNwb25zZRIkCgRkYXlzGAEgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5Eg8KB3Byb2JsZW0YAiABKAkSFQoNa2VlcHNfZnJvbV9tcxgDIAEoASJHChBSZWFkVXNhZ2VSZXF1ZXN0EiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDQoFbmFtZXMYAiABKAkiUwoJVXNhZ2VQYXJ0EiMKA2RheRgBIAEoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRIQCghpZGVudGl0eRgCIAEoCRIPCgdyZWNvcmRzGAMgAygJIhQKElN0b3JlVXNhZ2VSZXNwb25zZTKgAQoMVXNhZ2VTZXJ2aWNlEkQKA0dldBIdLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXNwb25zZRJKCgZFeHBvcnQSHS5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkV4cG9ydFVzYWdlUmVzcG9uc2Uy8AEKEFVzYWdlQ29weVNlcnZpY2USUwoITGlzdERheXMSIi5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEkEKBFJlYWQSHi5oeXBlcmNvcmUudjEuUmVhZFVzYWdlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQwARJECgVTdG9yZRIXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQaIC5oeXBlcmNvcmUudjEuU3RvcmVVc2FnZVJlc3BvbnNlKAFiBnByb3RvMw");
+
+/**
+ * @generated from message hypercore.v1.ExportUsageResponse
+ */
+export type ExportUsageResponse = Message<"hypercore.v1.ExportUsageResponse"> & {
+  /**
+   * Lines of canonical JSON, which `hypercore proof verify FILE` checks. See docs/reference/proofs.md.
+   *
+   * @generated from field: bytes file = 1;
+   */
+  file: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.ExportUsageResponse.
+ * Use `create(ExportUsageResponseSchema)` to create a new message.
+ */
+export const ExportUsageResponseSchema: GenMessage<ExportUsageResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_usage, 0);
 
 /**
  * @generated from message hypercore.v1.GetUsageRequest
@@ -44,7 +63,7 @@ export type GetUsageRequest = Message<"hypercore.v1.GetUsageRequest"> & {
  * Use `create(GetUsageRequestSchema)` to create a new message.
  */
 export const GetUsageRequestSchema: GenMessage<GetUsageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 0);
+  messageDesc(file_hypercore_v1_usage, 1);
 
 /**
  * @generated from message hypercore.v1.GetUsageResponse
@@ -82,7 +101,7 @@ export type GetUsageResponse = Message<"hypercore.v1.GetUsageResponse"> & {
  * Use `create(GetUsageResponseSchema)` to create a new message.
  */
 export const GetUsageResponseSchema: GenMessage<GetUsageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 1);
+  messageDesc(file_hypercore_v1_usage, 2);
 
 /**
  * The totals of one application or single workload, over all its replicas, jobs and nodes.
@@ -145,7 +164,7 @@ export type Usage = Message<"hypercore.v1.Usage"> & {
  * Use `create(UsageSchema)` to create a new message.
  */
 export const UsageSchema: GenMessage<Usage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 2);
+  messageDesc(file_hypercore_v1_usage, 3);
 
 /**
  * @generated from message hypercore.v1.UsageGap
@@ -186,7 +205,7 @@ export type UsageGap = Message<"hypercore.v1.UsageGap"> & {
  * Use `create(UsageGapSchema)` to create a new message.
  */
 export const UsageGapSchema: GenMessage<UsageGap> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 3);
+  messageDesc(file_hypercore_v1_usage, 4);
 
 /**
  * Describes the signed sums of one node for one day.
@@ -252,7 +271,7 @@ export type UsageDay = Message<"hypercore.v1.UsageDay"> & {
  * Use `create(UsageDaySchema)` to create a new message.
  */
 export const UsageDaySchema: GenMessage<UsageDay> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 4);
+  messageDesc(file_hypercore_v1_usage, 5);
 
 /**
  * @generated from message hypercore.v1.ListUsageDaysRequest
@@ -271,7 +290,7 @@ export type ListUsageDaysRequest = Message<"hypercore.v1.ListUsageDaysRequest"> 
  * Use `create(ListUsageDaysRequestSchema)` to create a new message.
  */
 export const ListUsageDaysRequestSchema: GenMessage<ListUsageDaysRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 5);
+  messageDesc(file_hypercore_v1_usage, 6);
 
 /**
  * @generated from message hypercore.v1.ListUsageDaysResponse
@@ -302,7 +321,7 @@ export type ListUsageDaysResponse = Message<"hypercore.v1.ListUsageDaysResponse"
  * Use `create(ListUsageDaysResponseSchema)` to create a new message.
  */
 export const ListUsageDaysResponseSchema: GenMessage<ListUsageDaysResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 6);
+  messageDesc(file_hypercore_v1_usage, 7);
 
 /**
  * @generated from message hypercore.v1.ReadUsageRequest
@@ -328,7 +347,7 @@ export type ReadUsageRequest = Message<"hypercore.v1.ReadUsageRequest"> & {
  * Use `create(ReadUsageRequestSchema)` to create a new message.
  */
 export const ReadUsageRequestSchema: GenMessage<ReadUsageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 7);
+  messageDesc(file_hypercore_v1_usage, 8);
 
 /**
  * Some of the signed records of one node and day.
@@ -361,7 +380,7 @@ export type UsagePart = Message<"hypercore.v1.UsagePart"> & {
  * Use `create(UsagePartSchema)` to create a new message.
  */
 export const UsagePartSchema: GenMessage<UsagePart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 8);
+  messageDesc(file_hypercore_v1_usage, 9);
 
 /**
  * @generated from message hypercore.v1.StoreUsageResponse
@@ -374,7 +393,7 @@ export type StoreUsageResponse = Message<"hypercore.v1.StoreUsageResponse"> & {
  * Use `create(StoreUsageResponseSchema)` to create a new message.
  */
 export const StoreUsageResponseSchema: GenMessage<StoreUsageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_usage, 9);
+  messageDesc(file_hypercore_v1_usage, 10);
 
 /**
  * What applications and single workloads have used in the last 90 days, from the hourly sums that each node
@@ -392,6 +411,16 @@ export const UsageService: GenService<{
     methodKind: "unary";
     input: typeof GetUsageRequestSchema;
     output: typeof GetUsageResponseSchema;
+  },
+  /**
+   * Returns the signed records behind the same totals, as one file that can be verified without the cluster.
+   *
+   * @generated from rpc hypercore.v1.UsageService.Export
+   */
+  export: {
+    methodKind: "unary";
+    input: typeof GetUsageRequestSchema;
+    output: typeof ExportUsageResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_usage, 0);
