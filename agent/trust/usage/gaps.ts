@@ -26,7 +26,10 @@ export function gapsOf(node: ReportedNode, { period, nowMs }: { period: Period; 
     if (last?.untilMs === sinceMs && last.reason === reason) last.untilMs = untilMs;
     else gaps.push(create(UsageGapSchema, { node: node.name, nodeId: node.id, sinceMs, untilMs, reason }));
   };
-  const newest = node.days.toSorted((a, b) => b.writtenMs - a.writtenMs || b.dayMs - a.dayMs).at(0);
+  // Days in the future were written while the node's clock was wrong.
+  const newest = node.days.filter(({ dayMs }) => dayMs <= nowMs).sort((a, b) =>
+    b.writtenMs - a.writtenMs || b.dayMs - a.dayMs
+  ).at(0);
   if (newest === undefined) {
     if (node.problem !== undefined) add(0, Infinity, node.problem);
     return gaps;

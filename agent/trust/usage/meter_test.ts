@@ -168,6 +168,8 @@ Deno.test("missing days and the time after a node's last sums are gaps", async (
   assert.deepEqual(gaps({ days: [days[0], days[3]] }), [[DAY + DAY_MS, DAY + 3 * DAY_MS]]);
   const lost = { problem: "it is lost", endedMs: DAY + 4 * DAY_MS };
   assert.deepEqual(gaps(lost), [[bench.nowMs - 60_000, lost.endedMs]]);
+  const future = { ...days[3], dayMs: DAY + 99 * DAY_MS, writtenMs: DAY + 99 * DAY_MS, countedMs: Infinity };
+  assert.deepEqual(gaps({ ...lost, days: [...days, future] }), gaps(lost));
   await bench.meter.save({ isLast: true });
   assert.deepEqual(gaps({ ...lost, days: bench.store.days() }), []);
 });
