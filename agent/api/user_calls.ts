@@ -20,7 +20,8 @@ const WEB: JsonObject = {
   imageRef: "nginx:1",
   milliCpus: 500,
   memory: 256,
-  ports: { 80: 80 },
+  restart: "unless-stopped",
+  ports: { 80: 80, 443: 80 },
   domains: ["shop.acme.example"],
   networks: ["acme-shop_default"],
   secretEnv: { API_KEY: "acme-shop_key" },
@@ -47,7 +48,13 @@ export const USER_CALLS = {
   "Workloads": {
     description: "Single containers and microVMs, and the replicas of services.",
     examples: {
-      "ClusterService/Spawn": { name: "acme-box", imageRef: "nginx:1", cores: 1, memory: 256 },
+      "ClusterService/Spawn": {
+        name: "acme-box",
+        imageRef: "nginx:1",
+        cores: 1,
+        memory: 256,
+        ttlSeconds: 60,
+      },
       "ClusterService/List": {},
       "ClusterService/Stop": BOX,
       "WorkloadService/Inspect": BOX,
@@ -70,7 +77,7 @@ export const USER_CALLS = {
       "SecretService/Set": { name: "acme-shop_key", value: "c2VzYW1l" },
       "SecretService/List": {},
       "SecretService/Remove": { name: "acme-shop_key" },
-      "VolumeService/List": { sizes: true },
+      "VolumeService/List": { name: "acme-shop_data", sizes: true },
       "VolumeService/Export": { name: "acme-shop_data" },
       "VolumeService/Remove": { name: "acme-shop_data" },
       "AppService/Backup": APP,
@@ -112,7 +119,7 @@ export const USER_CALLS = {
   },
   "Cluster": {
     description: "The state of the nodes and of the API.",
-    examples: { "LossService/Check": {}, "ClusterAdminService/Members": {} },
+    examples: { "LossService/Check": APP, "ClusterAdminService/Members": {} },
   },
 } satisfies Record<string, CallGroup>;
 

@@ -4,7 +4,11 @@ import { ApiByCurl, IMAGE, REGISTRY, serveImages, startWithImage } from "../supp
 import { outlastAgent } from "../support/agent_absence.ts";
 import { killAndWait } from "../support/processes.ts";
 import { until } from "../../support/until.ts";
-import { sharedAgent } from "../support/shared_agent.ts";
+import { IMAGE as SHARED_IMAGE, sharedAgent } from "../support/shared_agent.ts";
+import { invocation } from "../support/deno_args.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+
+const PLATFORM = new URL("../../../examples/platform/main.ts", import.meta.url).pathname;
 
 Deno.test("a workload keeps serving while agent and containerd are killed", async () => {
   const agent = await sharedAgent();
@@ -160,4 +164,31 @@ Deno.test("invalid input gets one clear error and changes nothing", async () => 
   assert.deepEqual([absent.code, /test\/absent:1/.test(String(absent.message))], ["not_found", true]);
   assert.deepEqual(await api.workloads(), []);
   assert.deepEqual(await agent.host.guestNetns(), []);
+});
+
+Deno.test("examples/platform deploys for a tenant, bills it and deletes it", async () => {
+  const agent = await sharedAgent();
+  const [program, args] = invocation(["proof"]);
+  const executable = `${agent.dir}/hypercore`;
+  const script = `#!/bin/sh\nshift\nexec ${commandLine`${[program, ...args]}`} "$@"\n`;
+  await Deno.writeTextFile(executable, script, { mode: 0o755 });
+  const { code, stdout, stderr } = await agent.host.spawn(Deno.execPath(), ["run", "-A", PLATFORM], {
+    cwd: agent.dir,
+    env: {
+      HYPERCORE: executable,
+      HYPERCORE_TOKEN: agent.token,
+      IMAGE: SHARED_IMAGE,
+      PORT: "8080",
+      NO_PROXY: "*",
+    },
+    stdout: "piped",
+    stderr: "piped",
+  }).output();
+  const out = new TextDecoder().decode(stdout);
+  assert.equal(code, 0, out + new TextDecoder().decode(stderr));
+  assert.match(out, /^Deployed: .*shop\.demo\w+\.example/m);
+  assert.match(out, /^Log of demo\w+-shop\/web\.1: serving on port 8080$/m);
+  assert.match(out, /^Bill for demo\w+-shop: [\d.]*[1-9][\d.]* CPU seconds, .* is VALID\)$/m);
+  assert.match(out, /^Deleted: .*-shop_data/m);
+  for (const kind of ["token", "secret", "volume"]) assert.doesNotMatch(await agent.ok(kind, "list"), /demo/);
 });
