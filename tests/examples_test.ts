@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { API_CA_FILE } from "../agent/api/tls/own_certificate.ts";
 import { parseHac } from "../cli/commands/workloads/hac.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
@@ -25,6 +26,12 @@ Deno.test("examples: dashboard and alerts use existing metrics", () => {
     const names = [metric, metric.replace("hypercore_gossip_", "")];
     assert.ok(names.some((name) => source.includes(`"${name}"`)), metric);
   }
+});
+
+Deno.test("examples: Prometheus verifies all nodes with the cluster's CA file", () => {
+  const text = Deno.readTextFileSync(`${MONITORING}/prometheus.yml`);
+  assert.equal(/^ +ca_file: (.*)$/m.exec(text)?.[1], API_CA_FILE);
+  assert.doesNotMatch(text, /insecure_skip_verify/);
 });
 
 function sourceText(directory: string): string {

@@ -1,5 +1,9 @@
-# For Prometheus on each node, where /metrics needs no token on loopback. For Prometheus on another machine, start the agent with
-# --http-bind-addr, copy api-cert.pem from its data directory, and uncomment the lines below `targets`.
+# Scrapes three nodes from another machine. docs/guides/monitoring.md explains the steps:
+#
+# 1. Start each agent with `--http-bind-addr 0.0.0.0:8001`.
+# 2. Save a token with the role `read` as hypercore.token, beside this file.
+# 3. Copy api-ca.pem from the data directory of any one node, beside this file.
+# 4. List the names or addresses of your nodes in `targets`.
 global:
   scrape_interval: 15s
 
@@ -8,10 +12,10 @@ rule_files:
 
 scrape_configs:
   - job_name: hypercore
+    scheme: https
+    authorization:
+      credentials_file: hypercore.token
+    tls_config:
+      ca_file: api-ca.pem
     static_configs:
-      - targets: ["127.0.0.1:8001"]
-    # scheme: https
-    # authorization:
-    #   credentials_file: /etc/prometheus/hypercore.token
-    # tls_config:
-    #   ca_file: /etc/prometheus/api-cert.pem
+      - targets: ["n1:8001", "n2:8001", "n3:8001"]

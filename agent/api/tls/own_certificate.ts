@@ -6,11 +6,17 @@ import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
 import { EARLIEST_NOW_MS, NOT_BEFORE_MS, pem } from "../../cluster/peer/certificate.ts";
+import type { CertificateContent } from "../../cluster/peer/make_certificate.ts";
 import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import { API_CERT_FILE, pinOf } from "./key_pin.ts";
 
 export const API_KEY_FILE = "api-key.pem";
+/** The CA that verifies the APIs of all nodes, for clients such as Prometheus that cannot pin a key. */
+export const API_CA_FILE = "api-ca.pem";
+/** The certificates that the API presents. */
+const API_CHAIN_FILE = "api-chain.pem";
+const CA_NAME = "Hypercore API";
 const YEAR_MS = 365 * 86_400_000;
 /** Validity period of the self-signed certificate, in milliseconds. */
 const VALIDITY_MS = 10 * YEAR_MS;
@@ -50,7 +56,9 @@ export async function apiCertificate(
   const keyFile = `${dataDir}/${API_KEY_FILE}`;
   const hosts = [config.grpcBindAddr.host, config.httpBindAddr.host];
   if (apiTls !== undefined || insecure || hosts.every(isLoopback)) {
-    await Deno.remove(certFile).catch(ignoreMissing);
+    for (const file of [API_CERT_FILE, API_CHAIN_FILE, API_CA_FILE]) {
+      await Deno.remove(`${dataDir}/${file}`).catch(ignoreMissing);
+    }
     return apiTls && { ...apiTls, isOwn: false };
   }
   try {
@@ -65,9 +73,11 @@ export async function apiCertificate(
     await writeAtomically(keyFile, keyPem);
     const certificate = await readCertificate(certFile);
     if (certificate === undefined || !fits(certificate, { key: keyPem, names, nowMs })) {
-      await makeCertificateFile(certFile, { key: keyPem, names: [...names], nowMs });
+      const text = await certificateText({ key: keyPem, names: [...names], nowMs });
+      await writeAtomically(certFile, text, { mode: 0o644 });
     }
-    return { certFile, keyFile, isOwn: true };
+    await writeChain(dataDir, { key: keyPem, nowMs });
+    return { certFile: `${dataDir}/${API_CHAIN_FILE}`, keyFile, isOwn: true };
   } catch (error) {
     const reason = reasonOf(error);
     throw new Error(`Cannot prepare the API's certificate "${certFile}": ${reason}`, { cause: error });
@@ -97,25 +107,41 @@ async function readCertificate(path: string): Promise<X509Certificate | undefine
   }
 }
 
-async function makeCertificateFile(
-  path: string,
-  { key, names, nowMs }: { key: string; names: readonly string[]; nowMs: number },
-): Promise<void> {
+/**
+ * Makes sure that the node's certificate can be verified with the {@linkcode API_CA_FILE} of any node. The
+ * certificate stays self-signed, for the clients that trust or pin it directly. The chain adds a cross-signed
+ * certificate: one with the same subject and key that the cluster's CA has issued.
+ */
+async function writeChain(dataDir: string, { key, nowMs }: { key: string; nowMs: number }): Promise<void> {
+  const own = await Deno.readTextFile(`${dataDir}/${API_CERT_FILE}`);
+  const chain = await Deno.readTextFile(`${dataDir}/${API_CHAIN_FILE}`).catch(ignoreMissing);
+  if (chain?.startsWith(own) && await readCertificate(`${dataDir}/${API_CA_FILE}`)) return;
+  const issue = (name: string) =>
+    certificateText({ key, names: [name], nowMs, authority: { issuer: CA_NAME } });
+  const crossSigned = await issue(new X509Certificate(own).subject.replace("CN=", ""));
+  await writeAtomically(`${dataDir}/${API_CA_FILE}`, await issue(CA_NAME), { mode: 0o644 });
+  await writeAtomically(`${dataDir}/${API_CHAIN_FILE}`, own + crossSigned, { mode: 0o644 });
+}
+
+async function certificateText(
+  { key, nowMs, ...content }:
+    & { key: string; nowMs: number }
+    & Pick<CertificateContent, "names" | "authority">,
+): Promise<string> {
   // Imported on demand, because a new certificate is rarely needed.
   const { makeCertificate } = await import("../../cluster/peer/make_certificate.ts");
   const der = createPrivateKey(key).export({ type: "pkcs8", format: "der" });
-  const text = pem(
+  return pem(
     "CERTIFICATE",
     makeCertificate({
       key: new Uint8Array(der),
-      names,
+      ...content,
       // The validity period is very wide, because the clock of this node or of a client may be wrong by
       // years.
       notBefore: new Date(NOT_BEFORE_MS),
       notAfter: new Date(Math.max(nowMs, EARLIEST_NOW_MS) + VALIDITY_MS),
     }),
   );
-  await writeAtomically(path, text, { mode: 0o644 });
 }
 
 const KEY = "certificate/api-key";

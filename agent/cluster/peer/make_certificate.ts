@@ -49,33 +49,33 @@ export interface CertificateContent {
   names: readonly string[];
   notBefore: Date;
   notAfter: Date;
+  /** Makes the certificate that of a CA, with the name of its issuer, which has the same key. Only the first of `names` is used. */
+  authority?: { issuer: string };
 }
 
-/** Creates a self-signed certificate (X.509 v3, ECDSA P-256, not a CA) in DER format. */
+/** Creates a certificate (X.509 v3, ECDSA P-256) in DER format, signed with its own key. */
 export function makeCertificate(options: CertificateContent): Uint8Array {
   const key = createPrivateKey({ key: Buffer.from(options.key), format: "der", type: "pkcs8" });
   const publicKey = createPublicKey(key).export({ type: "spki", format: "der" });
   const algorithm = new AlgorithmIdentifier({ algorithm: OID.ecdsaWithSha256 });
-  const name = nameOf(options.names[0]);
+  const { names, authority } = options;
+  const alternatives = names.map((each) =>
+    new GeneralName(isIP(each) === 0 ? { dNSName: each } : { iPAddress: each })
+  );
   const tbsCertificate = new TBSCertificate({
     // The certificate must be X.509 v3, because Deno 2.9's TLS does not fully support v1.
     version: Version.v3,
     serialNumber: serialNumber(),
     signature: algorithm,
-    issuer: name,
-    subject: name,
+    issuer: nameOf(authority?.issuer ?? names[0]),
+    subject: nameOf(names[0]),
     validity: new Validity({ notBefore: options.notBefore, notAfter: options.notAfter }),
     subjectPublicKeyInfo: AsnConvert.parse(buffer(publicKey), SubjectPublicKeyInfo),
     extensions: new Extensions([
-      extension(OID.basicConstraints, new BasicConstraints({ cA: false }), { critical: true }),
-      extension(
-        OID.subjectAlternativeName,
-        new SubjectAlternativeName(
-          options.names.map((each) =>
-            new GeneralName(isIP(each) === 0 ? { dNSName: each } : { iPAddress: each })
-          ),
-        ),
-      ),
+      extension(OID.basicConstraints, new BasicConstraints({ cA: authority !== undefined }), {
+        critical: true,
+      }),
+      ...authority ? [] : [extension(OID.subjectAlternativeName, new SubjectAlternativeName(alternatives))],
     ]),
   });
   const signature = sign("sha256", new Uint8Array(AsnConvert.serialize(tbsCertificate)), key);
