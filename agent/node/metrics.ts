@@ -2,6 +2,7 @@ import { Counter, Gauge, Registry } from "prom-client";
 import { EventLoopLag } from "../../runtime/deno/event_loop_lag.ts";
 import type { Proxy, ProxyStats } from "../proxy/mod.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
+import type { Feature } from "../rpc/mod.ts";
 
 const LAG_QUANTILES = [0.5, 0.99, 1];
 
@@ -13,18 +14,21 @@ export class AgentMetrics implements Disposable {
   readonly registry = new Registry();
   readonly #lag = new EventLoopLag();
   readonly #proxy: Pick<Proxy, "stats">;
+  readonly #features: () => readonly Feature[];
 
   constructor(
-    { version, nodeName, proxy }: {
+    { version, nodeName, proxy, features }: {
       version: string;
       nodeName: string;
       proxy: Pick<Proxy, "requests" | "stats">;
+      features: () => readonly Feature[];
     },
   ) {
     const registers = [this.registry];
     const lag = this.#lag;
     const { gauge } = polledMetrics(this.registry);
     this.#proxy = proxy;
+    this.#features = features;
     new Gauge({
       name: "hypercore_build_info",
       help: "Version of this agent, Deno and the node's name",
@@ -51,8 +55,12 @@ export class AgentMetrics implements Disposable {
 
   /** Returns all metrics in Prometheus text format. */
   async text(): Promise<{ contentType: string; body: string }> {
-    const own = await this.registry.metrics();
-    return { contentType: this.registry.contentType, body: own + proxyText(await this.#proxy.stats()) };
+    const parts = await Promise.all([
+      this.registry.metrics(),
+      this.#proxy.stats().then(proxyText),
+      ...this.#features().map((feature) => feature.metricsText?.() ?? ""),
+    ]);
+    return { contentType: this.registry.contentType, body: parts.join("") };
   }
 
   [Symbol.dispose](): void {

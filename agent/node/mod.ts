@@ -147,7 +147,9 @@ export async function startNode(
   await using stack = new FeatureStack();
   // Runs last, when nothing writes to the data directory any more.
   stack.defer(() => eraseIfRemoved(config.dataDir, log));
-  const metrics = stack.use(new AgentMetrics({ version, nodeName: config.nodeName, proxy }));
+  const metrics = stack.use(
+    new AgentMetrics({ version, nodeName: config.nodeName, proxy, features: () => stack.features }),
+  );
   const settings = new NodeSettings(config);
   const useMirrors = () => machine.images.useMirrors?.(settings.current.registryMirrors);
   useMirrors();

@@ -75,6 +75,7 @@ export interface HttpErrorOptions extends ErrorOptions {
   /** Value of Location for a redirect. */
   location?: string;
   retry?: Retry;
+  workload?: string;
 }
 
 /**
@@ -91,6 +92,8 @@ export class HttpError extends Error {
    * no effect, and no part of its body was lost.
    */
   retry?: Retry;
+  /** Id of the workload or service on whose behalf the proxy responds; absent if the request matches none. */
+  workload?: string;
   /** Header fields that the matching routing rule adds to this error's response. */
   headers: readonly Header[] = [];
 
@@ -100,6 +103,7 @@ export class HttpError extends Error {
     this.location = options.location;
     this.hop = options.hop;
     this.retry = options.retry;
+    this.workload = options.workload;
   }
 
   /** Sets {@linkcode headers}, and returns this error. */

@@ -22,6 +22,7 @@ import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
+import { ServiceCounters, type ServiceRequests } from "./telemetry/service_requests.ts";
 import { followCertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
 import type {
@@ -44,6 +45,14 @@ import type {
 } from "./types.ts";
 import { WorkerHandle } from "./workers/handle.ts";
 
+export {
+  addCounts,
+  MAX_SERVICES,
+  noRequests,
+  OTHER_SERVICES,
+  type RequestCounts,
+  SERVICE_BOUNDS_SECONDS,
+} from "./telemetry/service_requests.ts";
 export { PORT_TAKEN, portKey } from "./ports.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export type { NameClient, NameTable } from "./names/table.ts";
@@ -380,6 +389,13 @@ class Supervisor implements ReplaceableProxy {
   async requests(): Promise<WorkloadRequests[]> {
     const counters = await Promise.all(this.#running().map(({ remote }) => remote.requests()));
     return counters.flatMap((workloads) => workloads ?? []);
+  }
+
+  async takeServiceRequests(): Promise<ServiceRequests[]> {
+    const taken = await Promise.all(this.#running().map(({ remote }) => remote.takeServiceRequests()));
+    const sums = new ServiceCounters();
+    for (const requests of taken.flatMap((services) => services ?? [])) sums.add(requests);
+    return sums.take();
   }
 
   /**

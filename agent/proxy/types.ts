@@ -4,6 +4,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { NameTable } from "./names/table.ts";
 import type { PathRule } from "./rules/path_rule.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
+import type { ServiceRequests } from "./telemetry/service_requests.ts";
 
 export interface ProxyOptions {
   /** Addresses that each host port listens on; `::` includes IPv4. */
@@ -390,6 +391,8 @@ export interface Proxy extends AsyncDisposable {
    * Returns the counters of client requests, one entry per workload and worker. A worker's counters restart at zero after a crash.
    */
   requests(): Promise<WorkloadRequests[]>;
+  /** Returns the client requests since the previous call, one entry per service. */
+  takeServiceRequests(): Promise<ServiceRequests[]>;
 }
 
 /**

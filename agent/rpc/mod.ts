@@ -16,6 +16,8 @@ export interface Feature extends Partial<AsyncDisposable> {
    * before it serves clients.
    */
   start?(): void | Promise<void>;
+  /** Returns the feature's metrics that are not in the node's registry, in Prometheus text format. */
+  metricsText?(): Promise<string>;
 }
 
 /**

@@ -198,6 +198,10 @@ export class FakeProxy {
     return Promise.resolve([]);
   }
 
+  takeServiceRequests(): Promise<never[]> {
+    return Promise.resolve([]);
+  }
+
   stats() {
     const duration = { bounds: [1], counts: [0], count: 0, sumSeconds: 0 };
     const hops = { sent: 0, received: 0, refused: 0 };

@@ -254,3 +254,19 @@ Deno.test("the OpenAPI document has unique operation ids, and the protos' commen
     "Whether to only report what the deployment would change, without changing anything.",
   );
 });
+
+Deno.test("a token with a scope cannot read the metrics, which name all applications", async () => {
+  const statusOf = async (scope: string | undefined) => {
+    const app = httpApp(fake<HttpAppOptions>({
+      guard: { hosts: new Set(), principalOf: () => ({ name: "ann", role: "read", scope }) },
+      audit: NO_AUDIT,
+      log: silentLog,
+      metrics: () => Promise.resolve({ contentType: "text/plain", body: "" }),
+      count() {},
+    }));
+    const client = { host: "192.0.2.1", signal: new AbortController().signal, accepted() {} };
+    const headers = { host: "localhost", authorization: "Bearer token" };
+    return (await app.request("http://localhost/metrics", { headers }, client)).status;
+  };
+  assert.deepEqual([await statusOf(undefined), await statusOf("shop")], [200, 403]);
+});

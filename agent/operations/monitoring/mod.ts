@@ -1,7 +1,8 @@
 /**
  * The data behind the dashboard: the cluster's state as a stream of changes, and the load of nodes and
  * workloads. Each node measures its own load (local_metrics.ts), and a node with an open dashboard collects
- * the load from all nodes (cluster_metrics.ts). The browser code is in agent/api/dashboard.
+ * the load from all nodes (cluster_metrics.ts). The browser code is in agent/api/dashboard. Prometheus gets
+ * the load by service (service_metrics.ts).
  */
 
 import {
@@ -17,9 +18,13 @@ import { rules } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
 import { type DashboardOptions, dashboardService } from "./dashboard_service.ts";
 import { LocalMetrics, type LocalMetricsOptions } from "./local_metrics.ts";
+import { ServiceMetrics, type ServiceMetricsOptions } from "./service_metrics.ts";
 
 export interface MonitoringOptions
-  extends Omit<LocalMetricsOptions, "core">, Pick<DashboardOptions, "createLogin"> {
+  extends Pick<LocalMetricsOptions, "nodeId" | "log">, Pick<DashboardOptions, "createLogin"> {
+  manager: ServiceMetricsOptions["manager"];
+  engine: ServiceMetricsOptions["engine"];
+  proxy: LocalMetricsOptions["proxy"] & ServiceMetricsOptions["proxy"];
   cluster: Cluster;
   network: PeerNetwork;
 }
@@ -30,10 +35,14 @@ export function openMonitoring(options: MonitoringOptions): Feature {
   const { membership, core, events, afterLeave } = options.cluster;
   const local = afterLeave.use(new LocalMetrics({ nodeId, manager, engine, proxy, core, log }));
   const metrics = new ClusterMetrics({ core, network, membership, metrics: local });
+  const services = new ServiceMetrics({ manager, engine, proxy, core, log });
   // Tokens with any scope may call these methods, because the dashboard service itself filters its responses
   // by the token's scope.
   const rule: AccessRule = { role: "read", scope: "any" };
   return {
+    start: () => services.start(),
+    metricsText: () => services.text(),
+    [Symbol.asyncDispose]: () => services[Symbol.asyncDispose](),
     clientApis: [clientApi(DashboardService, {
       methods: dashboardService({ core, events, metrics, createLogin }),
       access: { createLogin: rule, readHistory: rule, watch: rule },

@@ -36,6 +36,9 @@ Deno.test("a request through another node reaches the workload unchanged", async
   assert.equal((await nodes.a.proxy.stats()).hops.sent, 2);
   assert.equal((await nodes.b.proxy.stats()).hops.received, 2);
   assert.deepEqual(nodes.a.stale, []);
+  const [counted] = await nodes.a.proxy.takeServiceRequests();
+  assert.deepEqual([counted.id, counted.statuses], ["app", [0, 2, 0, 0, 0]]);
+  assert.deepEqual(await nodes.b.proxy.takeServiceRequests(), [], "only the client's node counts a request");
 });
 
 Deno.test("forged client addresses and hop fields are ignored on both nodes", async () => {

@@ -12,6 +12,7 @@ import { lingerBound } from "../io/closer.ts";
 import { encodeResponse, ownResponse } from "../own_responses.ts";
 import { mayWait, Wait } from "../routing/waiting.ts";
 import type { Admission } from "../rules/admission.ts";
+import { workloadOf } from "../routing/route_table.ts";
 import { loggedRequest } from "../telemetry/access_log.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
@@ -251,6 +252,7 @@ export class Http1Connection implements Connection, Watched {
     const admission = direct ? undefined : await this.#admit(source.buffer);
     const route = direct ?? admission!.route;
     const target = admission?.target;
+    this.#tally.service = workloadOf(route);
     if (request.contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
     this.#idleTimeoutMs = route.idleTimeoutMs ?? this.#idleTimeoutMs;
     const pooled = buffers.takeSmall();
@@ -526,6 +528,7 @@ export class Http1Connection implements Connection, Watched {
     const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#isLast;
     if (goesOn) this.source.start = next;
     this.#tally.status = status;
+    this.#tally.service ??= failure.workload;
     this.#phase = goesOn ? "body" : "linger";
     this.deadlineMs = Infinity; // Suspend the connection's timeout while the error page is rendered, because that delay is not the client's fault.
     const response = await ownResponse(failure, this.#accept);

@@ -154,6 +154,7 @@ export class Http2Front implements Connection, Watched {
       upstream: connection,
       router,
       workload: route.id,
+      service: workloadOf(first),
     });
   }
 

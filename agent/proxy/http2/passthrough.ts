@@ -32,6 +32,8 @@ export interface Http2PassthroughOptions {
   router: RequestRouter;
   /** Id of the workload. */
   workload: string;
+  /** Id of the workload's service, or of the workload if it was not reached through a service. */
+  service: string;
 }
 
 /** An HTTP/2 client connection that is passed through to a workload that speaks HTTP/2 itself. */
@@ -79,9 +81,11 @@ export class Http2Passthrough implements Connection, Watched {
   }
 
   #count({ status, startedMs, fields, bytes }: PassthroughStream): void {
-    const { context, client, workload } = this.options;
+    const { context, client, workload, service } = this.options;
     const { accessLog, counters, now } = context;
-    counters.observe(status, now() - startedMs, workload);
+    const durationMs = now() - startedMs;
+    counters.observe(status, durationMs, workload);
+    counters.services.observe(service, status, durationMs);
     accessLog?.add(loggedFields(fields, { context, client }), { hostPort: client.hostPort, status, bytes });
   }
 

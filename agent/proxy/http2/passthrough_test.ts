@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import type { ClientHttp2Session, OutgoingHttpHeaders } from "node:http2";
+import { until } from "../../../tests/support/until.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { answerOf, APP, curl, eventuallyIdle, SHORT, withSession } from "../testing/http2.ts";
 import { appRoute, echo, exchangeRaw, proxyTo, RawConnection, TestUpstream } from "../testing/support.ts";
@@ -58,6 +59,9 @@ Deno.test("workloads with HTTP/2 and with HTTP/1.1 share a port", async () => {
         "forwarded": 'for=127.0.0.1;host="app";proto=http',
       });
     }
+    await until("the requests have ended", async () => (await proxy.stats()).requests["2xx"] === 2);
+    const [counted] = await proxy.takeServiceRequests();
+    assert.deepEqual([counted.id, counted.statuses], ["app", [0, 2, 0, 0, 0]]);
     assert.equal(await statusOf(session, "old"), 421);
     assert.equal(await statusOf(session, "nobody"), 404);
   });

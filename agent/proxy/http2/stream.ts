@@ -142,6 +142,7 @@ export class Http2Stream implements Watched {
     if (request.body) this.#requestBody ??= new RequestBody(request.body);
     const found = routeRequest(request, this.options);
     const routed = found instanceof Promise ? await found : found;
+    this.#tally.service = workloadOf(routed.route);
     if (routed.route.isHttp2) throw this.options.refuseHttp2();
     this.#idleTimeoutMs = routed.route.idleTimeoutMs ?? this.#context.limits.idleTimeoutMs;
     const length = await this.#bodyLength(routed.contentLength);
@@ -285,6 +286,7 @@ export class Http2Stream implements Watched {
   async #answer(error: HttpError): Promise<Response> {
     const { headers, method } = this.request;
     this.#tally.status = error.status;
+    this.#tally.service ??= error.workload;
     if (isGrpc(headers.get("content-type") ?? "")) {
       this.#end();
       return new Response(null, { status: 200, headers: Object.fromEntries(grpcFailure(error)) });

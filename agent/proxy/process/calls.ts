@@ -175,6 +175,10 @@ export class ProxyCalls {
     return this.proxy.stats();
   }
 
+  takeServiceRequests() {
+    return this.proxy.takeServiceRequests();
+  }
+
   async requests() {
     return [...sumByWorkload(await this.proxy.requests())]
       .map(([id, sum]) => ({ ...sum, id, durations: [...sum.durations] }))

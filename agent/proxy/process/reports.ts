@@ -6,6 +6,7 @@
  */
 import type { Log } from "../../../runtime/lib/log.ts";
 import { BUCKETS, sumStats } from "../telemetry/counters.ts";
+import { noRequests, type ServiceRequests } from "../telemetry/service_requests.ts";
 import type { PortFailure, ProxyStats, WorkloadActivity, WorkloadRequests } from "../types.ts";
 import type { AgentCalls } from "./protocol.ts";
 
@@ -69,6 +70,11 @@ export function parseRequests(value: unknown): WorkloadRequests[] {
     const { id, count, errors, durations } = like(example, each);
     return { id, count, errors: Math.min(errors, count), durations: Uint32Array.from(durations) };
   });
+}
+
+export function parseServiceRequests(value: unknown): ServiceRequests[] {
+  const example = { id: "", ...noRequests() };
+  return list(value).map((each) => like(example, each));
 }
 
 /**

@@ -259,8 +259,12 @@ export function unavailable(hostname: string, outage: Outage, nowMs: number): Ht
   const retry = isSwitching ? { hostPort, workload: id, reason: "switching" as const, isHttp2 } : undefined;
   const text = `the workload at "${hostname}" ${reason}`;
   if (retryAtMs === undefined) {
-    return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS, retry });
+    return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS, retry, workload: id });
   }
   const retryAfterSeconds = Math.max(1, Math.ceil((retryAtMs - nowMs) / 1000));
-  return new HttpError(503, `${text}, next attempt in ${retryAfterSeconds} s`, { retryAfterSeconds, retry });
+  return new HttpError(503, `${text}, next attempt in ${retryAfterSeconds} s`, {
+    retryAfterSeconds,
+    retry,
+    workload: id,
+  });
 }

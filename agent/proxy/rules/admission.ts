@@ -6,7 +6,7 @@ import { outageOf, routeOf, type Target, unavailable } from "../routing/route_ta
 import { containsNetwork, type PossibleClient } from "./clients.ts";
 import { corsHeaders } from "./cors.ts";
 import { type HeaderEdits, type RequestEdits, requestEdits, responseEdits } from "./header_rules.ts";
-import type { RuleMatch } from "./host_rules.ts";
+import type { HostRules, RuleMatch } from "./host_rules.ts";
 import { normalPath } from "./path.ts";
 import { stripPrefix } from "./path_rule.ts";
 import { redirectOf } from "./redirects.ts";
@@ -69,6 +69,28 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   if (match === undefined) {
     throw new HttpError(404, `no service answers at this path of "${authority.hostname}"`);
   }
+  try {
+    return await applyRule(request, { rules, match, path, query }, context);
+  } catch (error) {
+    if (error instanceof HttpError) error.workload = match.chosen.target.id;
+    throw error;
+  }
+}
+
+/** The rule that a request's normalized path has matched, among the `rules` of its host name. */
+interface Matched {
+  rules: HostRules<Target>;
+  match: RuleMatch<Target>;
+  path: string;
+  query: string;
+}
+
+async function applyRule(
+  request: RuledRequest,
+  { rules, match, path, query }: Matched,
+  context: Context,
+): Promise<Admission> {
+  const { hostPort, authority } = request;
   const { rule } = match.chosen;
   const response = await checkClient(request, match, context);
   const redirect = await redirectOf(rule, { ...request, path, query });

@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { until } from "../../../tests/support/until.ts";
 import { accessLine } from "./access_log.ts";
 import { AccessLogFile, MAX_QUEUED_ACCESS_CHARS } from "./access_log_file.ts";
+import { openRule } from "../rules/path_rule.ts";
 import { curl } from "../testing/http2.ts";
-import { echo, proxyTo, RawConnection, recordingLog, TestUpstream } from "../testing/support.ts";
+import { appRoute, echo, proxyTo, RawConnection, recordingLog, TestUpstream } from "../testing/support.ts";
 
 const request = {
   clientAddress: "203.0.113.7",
@@ -54,6 +55,34 @@ Deno.test("requests are logged and counted for their workload, over HTTP/1.1 and
   ]);
   const counted = await test.proxy.requests();
   assert.deepEqual(counted.map(({ id, count, errors }) => [id, count, errors]), [["app", 2, 0]]);
+});
+
+Deno.test("requests count for their service, also if the proxy responds itself", async () => {
+  await using upstream = new TestUpstream(echo);
+  await using test = await proxyTo(upstream);
+  const { proxy, port: hostPort } = test;
+  const service = (name: string) => ({ id: `shop/${name}`, aliases: [name], hostPort, replicas: [] });
+  const rule = { ...openRule(""), allow: ["192.0.2.0/24"] };
+  const services = [
+    { ...service("up"), replicas: [{ id: "app", slot: 1 }] },
+    service("down"),
+    { ...service("guarded"), rules: [rule] },
+  ];
+  await proxy.apply([appRoute(hostPort, upstream.port)], { services });
+  for (const protocol of ["--http1.1", "--http2-prior-knowledge"]) {
+    for (const host of ["up", "down", "guarded", "nothing"]) {
+      const args = ["-s", "-m", "60", protocol, "-H", `Host: ${host}`, `http://127.0.0.1:${hostPort}/`];
+      await new Deno.Command("curl", { args }).output();
+    }
+  }
+  await until("all requests have ended", async () => (await proxy.stats()).duration.count === 8);
+  await proxy.apply([]);
+  assert.deepEqual((await proxy.takeServiceRequests()).map(({ id, statuses }) => [id, statuses]), [
+    ["shop/up", [0, 2, 0, 0, 0]],
+    ["shop/down", [0, 0, 0, 0, 2]],
+    ["shop/guarded", [0, 0, 0, 2, 0]],
+  ]);
+  assert.deepEqual(await proxy.takeServiceRequests(), []);
 });
 
 Deno.test("requests that a stop interrupts are logged, and answered if no response has begun", async () => {

@@ -1,4 +1,5 @@
 import type { ProxyStats, WorkloadRequests } from "../types.ts";
+import { ServiceCounters } from "./service_requests.ts";
 
 const DURATION_BOUNDS_SECONDS = [
   0.001,
@@ -37,6 +38,7 @@ export class Counters {
   faults = 0;
   /** Counters of client requests by workload. */
   readonly workloads = new RequestCounters();
+  readonly services = new ServiceCounters();
   readonly #requests = [0, 0, 0, 0, 0];
   /** Number of requests per bucket of the duration histogram, not cumulative. The last bucket counts durations above all bounds. */
   readonly #durations = new Array<number>(DURATION_BOUNDS_SECONDS.length + 1).fill(0);

@@ -10,6 +10,8 @@ export class RequestTally {
   status = 0;
   /** Properties of the request for the access log; absent if requests are not logged. */
   request?: LoggedRequest;
+  /** Id of the service or standalone workload that the request is for, once that is known. */
+  service?: string;
   #startedMs = 0;
   #bytes = 0;
   #isCounted = false;
@@ -22,7 +24,7 @@ export class RequestTally {
   /** Clears the recorded status and byte count, for the next request. */
   reset(): void {
     this.status = this.#bytes = 0;
-    this.request = undefined;
+    this.request = this.service = undefined;
     this.#isCounted = false;
   }
 
@@ -44,8 +46,10 @@ export class RequestTally {
     const { context: { counters, accessLog, now }, client: { hop, hostPort }, status, request } = this;
     // If another node has forwarded the request, do not count it for the workload here, and do not log it.
     // The forwarding node does both.
-    counters.observe(status, now() - this.#startedMs, hop === undefined ? workload : undefined);
-    if (request === undefined || hop !== undefined) return;
-    accessLog?.add(request, { hostPort, status, bytes: this.#bytes });
+    const durationMs = now() - this.#startedMs;
+    counters.observe(status, durationMs, hop === undefined ? workload : undefined);
+    if (hop !== undefined) return;
+    if (this.service !== undefined) counters.services.observe(this.service, status, durationMs);
+    if (request !== undefined) accessLog?.add(request, { hostPort, status, bytes: this.#bytes });
   }
 }

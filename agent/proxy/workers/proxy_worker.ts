@@ -28,6 +28,7 @@ import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { type Notice, Notices } from "../telemetry/notices.ts";
+import type { ServiceRequests } from "../telemetry/service_requests.ts";
 import { type SiteOptions, Sites, type TlsCertificates } from "../tls/sites.ts";
 import type {
   ClusterAddresses,
@@ -311,6 +312,10 @@ export class ProxyWorker {
 
   requests(): WorkloadRequests[] {
     return this.#context.counters.workloads.snapshot();
+  }
+
+  takeServiceRequests(): ServiceRequests[] {
+    return this.#context.counters.services.take();
   }
 
   /**
