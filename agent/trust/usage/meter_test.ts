@@ -10,7 +10,7 @@ import { Ledger, MAX_NAMES_PER_DAY, OTHER_NAMES } from "./ledger.ts";
 import { Meter } from "./meter.ts";
 import { usageName } from "./proof_cursor.ts";
 import { DAY_MS, HOUR_MS, readUsage, RETENTION_MS, type UsageBody } from "./record.ts";
-import { UsageStore } from "./store.ts";
+import { EXPIRY_PAUSE_MS, UsageStore } from "./store.ts";
 import { UsageTotals } from "./totals.ts";
 
 const DAY = Date.UTC(2027, 0, 5);
@@ -241,10 +241,15 @@ Deno.test("days are deleted after 90 days, and the oldest beyond the size limit"
   bench.nowMs += 3 * DAY_MS;
   await bench.meter.save();
   const kept = () => bench.store.days().map(({ dayMs }) => (dayMs - DAY) / DAY_MS).sort();
-  await bench.store.sweep(DAY + RETENTION_MS + DAY_MS);
-  assert.deepEqual(kept(), [1, 2, 3]);
+  await bench.store.sweep({ nowMs: DAY + RETENTION_MS, uptimeMs: EXPIRY_PAUSE_MS });
+  assert.deepEqual(kept(), [0, 1, 2, 3]);
+  // A clock that is years ahead costs one day per pause.
+  for (const uptimeMs of [EXPIRY_PAUSE_MS, EXPIRY_PAUSE_MS + HOUR_MS]) {
+    await bench.store.sweep({ nowMs: DAY + 10 * RETENTION_MS, uptimeMs });
+    assert.deepEqual(kept(), [1, 2, 3]);
+  }
   await bench.start(600);
-  await bench.store.sweep(bench.nowMs);
+  await bench.store.sweep({ nowMs: bench.nowMs, uptimeMs: 0 });
   assert.deepEqual([kept(), bench.store.keepsFromMs], [[3], DAY + 3 * DAY_MS]);
 });
 

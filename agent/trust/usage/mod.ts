@@ -112,7 +112,7 @@ export class NodeUsage implements Feature {
     this.#loops = [
       this.#repeat(MEASURES_PER_SEND * intervalMs, async () => {
         const { store, meter } = await this.#local.get();
-        await store.sweep(Date.now());
+        await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
         await meter.save();
         await this.#send(signal);
       }),

@@ -6,10 +6,12 @@ import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { readAll } from "../proof/log.ts";
-import { DAY_MS, RETENTION_MS } from "./record.ts";
+import { DAY_MS, HOUR_MS, RETENTION_MS } from "./record.ts";
 
 /** Maximum total size of the signed sums on a node, with its copies, in bytes. The oldest days are deleted first. */
 export const MAX_USAGE_BYTES = 1 << 30;
+/** Minimum time between the expiry of two days, in milliseconds. It keeps a wrong clock from deleting all sums. */
+export const EXPIRY_PAUSE_MS = 6 * HOUR_MS;
 /** Size beyond which the records of a day are read and sent in several parts, in bytes. */
 const PART_BYTES = 256 << 10;
 /** Maximum length of the first line of a file, in bytes. */
@@ -46,6 +48,8 @@ export class UsageStore {
   readonly #maxBytes: number;
   readonly #files = new Map<string, { day: UsageDay; bytes: number }>();
   readonly #writing = new Semaphore(1);
+  /** The agent's uptime when a day last expired, in milliseconds. */
+  #expiredAtMs = 0;
 
   private constructor(dir: string, maxBytes: number) {
     this.#dir = dir;
@@ -122,14 +126,18 @@ export class UsageStore {
     }
   }
 
-  /** Deletes the days that have expired, and the oldest days beyond the size limit. */
-  async sweep(nowMs: number): Promise<void> {
+  /** Deletes the oldest day if it has expired, and the oldest days beyond the size limit. */
+  async sweep({ nowMs, uptimeMs }: { nowMs: number; uptimeMs: number }): Promise<void> {
     using _permit = await this.#writing.acquire();
+    const oldestMs = Math.min(...this.days().map(({ dayMs }) => dayMs));
+    const isPaused = uptimeMs < this.#expiredAtMs + EXPIRY_PAUSE_MS;
+    const expiresOldest = !isPaused && oldestMs + DAY_MS <= nowMs - RETENTION_MS;
+    if (expiresOldest) this.#expiredAtMs = uptimeMs;
     let totalBytes = 0;
     for (const { day, bytes } of [...this.#files.values()].sort((a, b) => b.day.dayMs - a.day.dayMs)) {
       totalBytes += bytes;
       if (totalBytes > this.#maxBytes) this.keepsFromMs = Math.max(this.keepsFromMs, day.dayMs + DAY_MS);
-      else if (day.dayMs + DAY_MS > nowMs - RETENTION_MS) continue;
+      else if (!expiresOldest || day.dayMs !== oldestMs) continue;
       await Deno.remove(this.#path(day)).catch(ignoreMissing);
       this.#files.delete(dayKey(day));
     }
