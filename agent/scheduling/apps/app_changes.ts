@@ -180,13 +180,16 @@ export class AppChanges {
       // Check whether the user is explicitly starting a service that a restore left stopped because its image
       // is newer than the restored data. If so, the service's completed dependencies, such as a database
       // migration, may run again too.
-      const startsNewer = dataImages.leftStopped(name).some((service) => named.includes(service));
+      const newer = dataImages.leftStopped(name).filter((service) => named.includes(service));
       const { running, isRerun } = activityOf(name, { ...this.#options, current, chosen });
       return {
         services,
         cause: "start",
         isStarted: (service) => chosen.includes(service),
-        isNamed: (service) => (startsNewer ? chosen : named).includes(service),
+        isNamed: (service) => (newer.length > 0 ? chosen : named).includes(service),
+        warnings: newer.map((service) =>
+          `${service} starts with another image than the backup was made with, and may migrate the restored data`
+        ),
         isRerun: options.reruns ? isRerun : undefined,
         optionalServices: sideJobs(services, { chosen, running }),
       };
@@ -253,6 +256,11 @@ export class AppChanges {
    */
   remove(...args: Parameters<Remover["remove"]>): Promise<Removal> {
     return this.#remover.remove(...args);
+  }
+
+  /** Checks a removal and returns its plan; see {@linkcode Remover.plan}. */
+  planRemoval(...args: Parameters<Remover["plan"]>): Removal {
+    return this.#remover.plan(...args);
   }
 
   /**

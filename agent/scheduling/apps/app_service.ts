@@ -73,7 +73,7 @@ export interface AppServiceOptions {
     AppBackups,
     "backUp" | "list" | "restore" | "acknowledge" | "isOnlyOffsite" | "hasOffsiteTarget" | "coveredFolders"
   >;
-  dataImages: Pick<DataImages, "of">;
+  dataImages: Pick<DataImages, "of" | "stopReason">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "loaded" | "serviceImages">;
   core: Pick<ClusterCore, "nodes" | "list" | "replicas"> & StopSources["core"];
@@ -373,6 +373,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     list({ application }) {
       const applications = states.list(application).map((state) => ({
         ...state,
+        services: state.services.map((service) => ({
+          ...service,
+          stopReason: options.dataImages.stopReason(state.name, service.name) ?? "",
+        })),
         home: homes.of(state.name),
         pendingMoves: [...state.pendingMoves, ...homes.absences(state.name)],
       }));
@@ -417,7 +421,8 @@ function missing(action: string, field: string): RuntimeError {
   return new RuntimeError("invalid", `Cannot ${action}: the field "${field}" is missing or empty`);
 }
 
-function optionsOf(context: HandlerContext) {
+/** Returns the options that say who has made a call. */
+export function optionsOf(context: HandlerContext) {
   return {
     by: clientName(context),
     client: context.values.get(CLIENT)?.principal,
@@ -430,7 +435,7 @@ function optionsOf(context: HandlerContext) {
  * Throws `denied` if a rollback would restore a setting that the client's scope forbids and that the service
  * does not currently have. A more privileged token may have deployed the setting and later removed it.
  */
-function limitRollback(
+export function limitRollback(
   restored: readonly Service[],
   { present, scope }: { present: readonly Service[]; scope: Scope },
 ): void {

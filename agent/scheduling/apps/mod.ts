@@ -4,7 +4,8 @@
  * with the state of the cluster. core/ makes the controller's decisions, without I/O.
  *
  * managed_directories/ has the rules for an application's managed directories, and home_node/ chooses and
- * changes its home node. versions/ keeps earlier images and builds from returning unasked.
+ * changes its home node. versions/ keeps earlier images and builds from returning unasked. previews/ says
+ * what an action will do.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
@@ -105,6 +106,7 @@ import { Restarts } from "./restarts.ts";
 import { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
 import { ReplicaStops } from "./replica_stops.ts";
+import { previewApi } from "./previews/mod.ts";
 
 const CHANGE = {
   role: "operate",
@@ -156,6 +158,7 @@ export interface Apps extends Feature {
   homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
   storedCopies: StoredCopies;
+  dataImages: Pick<DataImages, "stopReason">;
   /** Removes a deployment, as `AppService.Remove` does. */
   remove: ServiceImpl<typeof AppService>["remove"];
 }
@@ -326,6 +329,35 @@ export function openApps(options: AppsOptions): Apps {
   const sources = { nodeId, store, locks: appLocks, garbage, core, manager };
   const sourceDisks = new SourceDisks(config.dataDir);
   const storedCopies = new StoredCopies({ ...sources, nodeName, sourceDisks, log });
+  const appBackups = new AppBackups({
+    nodeId,
+    recordSync,
+    store,
+    inventory,
+    restorePoints,
+    dataImages,
+    locks: appLocks,
+    core,
+    watcher,
+    replicaStops,
+    backups,
+    inPlace,
+    recreate: options.backups.recreate,
+    backupRecords,
+    registers,
+    volumes,
+    homes: volumeRecords.homes,
+  });
+  const restarts = new Restarts({
+    ...rollouts,
+    storedCopies,
+    changes,
+    replicaStops,
+    dataImages,
+    locks,
+    appLocks,
+    volumeRecords,
+  });
   const service = appService({
     store,
     changes,
@@ -346,37 +378,10 @@ export function openApps(options: AppsOptions): Apps {
     imageUpdates,
     imageChoice,
     core,
-    backups: new AppBackups({
-      nodeId,
-      recordSync,
-      store,
-      inventory,
-      restorePoints,
-      dataImages,
-      locks: appLocks,
-      core,
-      watcher,
-      replicaStops,
-      backups,
-      inPlace,
-      recreate: options.backups.recreate,
-      backupRecords,
-      registers,
-      volumes,
-      homes: volumeRecords.homes,
-    }),
+    backups: appBackups,
     dataImages,
     replicaStops,
-    restarts: new Restarts({
-      ...rollouts,
-      storedCopies,
-      changes,
-      replicaStops,
-      dataImages,
-      locks,
-      appLocks,
-      volumeRecords,
-    }),
+    restarts,
     sources,
     grants: { nodeId, store, core, locks: appLocks },
     originCopies: new OriginCopies({
@@ -422,6 +427,18 @@ export function openApps(options: AppsOptions): Apps {
       network,
     },
   });
+  const api = appApi(service);
+  const previews = previewApi({
+    changes,
+    backups: appBackups,
+    replicaStops,
+    restarts,
+    store,
+    core,
+    view,
+    volumeRecords,
+    appFields: api.fields,
+  });
   const describe: RecordKinds[string] = ({ name }) => ({
     subject: `app/${name.split("/")[0]}`,
     remedy: "change its secrets and variables, and deploy it",
@@ -440,8 +457,9 @@ export function openApps(options: AppsOptions): Apps {
     homes,
     imageUpdates,
     storedCopies,
+    dataImages,
     remove: service.remove,
-    clientApis: [appApi(service)],
+    clientApis: [api, previews],
     peerApis: [
       peerApi(FilledFileService, { methods: { inspect: (file) => inspectOwnFile(file, manager) } }),
       peerApi(RouteService, {

@@ -1,4 +1,4 @@
-import type { Dependency, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Dependency, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
@@ -43,6 +43,23 @@ export class ReplicaStops {
     name: string,
     { services, graceMs, ...call }: Call & { services: readonly string[]; graceMs?: number },
   ): AsyncGenerator<RolloutMessage> {
+    const { revision, all, instances } = this.planStop(name, services);
+    const stages = inStages(all).reverse();
+    const stageOf = (instance: ListedInstance) =>
+      stages.findIndex((stage) => stage.some(({ name }) => name === replicaOf(instance).service));
+    for (const [, stage] of [...Map.groupBy(instances, stageOf)].sort(([a], [b]) => a - b)) {
+      yield* await Promise.all(
+        stage.map((instance) => this.#switch(instance, { ...call, verb: "suspend", graceMs })),
+      );
+    }
+    yield { event: { case: "outcome", value: { revision: BigInt(numberOf(revision)) } } };
+  }
+
+  /** Returns the replicas that {@linkcode stop} would stop, and all services of their revision. Throws like it. */
+  planStop(
+    name: string,
+    services: readonly string[],
+  ): { revision: string; all: Service[]; instances: ListedInstance[] } {
     const { store, core } = this.#options;
     const action = `stop "${name}"`;
     const record = store.record(name);
@@ -72,15 +89,7 @@ export class ReplicaStops {
         `node "${away.nodeName}" of "${replicaOf(away).service}" is unreachable`,
       );
     }
-    const stages = inStages(all).reverse();
-    const stageOf = (instance: ListedInstance) =>
-      stages.findIndex((stage) => stage.some(({ name }) => name === replicaOf(instance).service));
-    for (const [, stage] of [...Map.groupBy(instances, stageOf)].sort(([a], [b]) => a - b)) {
-      yield* await Promise.all(
-        stage.map((instance) => this.#switch(instance, { ...call, verb: "suspend", graceMs })),
-      );
-    }
-    yield { event: { case: "outcome", value: { revision: BigInt(numberOf(revision)) } } };
+    return { revision, all, instances };
   }
 
   /**

@@ -94,6 +94,16 @@ export class Restarts {
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
   }
 
+  /** Returns the steps that {@linkcode restart} would take. Throws like it. */
+  steps(application: string, options: RestartOptions): RestartStep[] {
+    return this.#plan({
+      ...options,
+      application,
+      action: `restart "${application}"`,
+      generations: new Map(),
+    });
+  }
+
   /**
    * Returns a warning for each restarted replica that runs with copies of its project's files, away from the
    * home node. Users often restart to apply an edit, which such a replica does not see.

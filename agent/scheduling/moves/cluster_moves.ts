@@ -631,7 +631,9 @@ export class ClusterMoves {
 }
 
 /** Returns why a workload cannot leave its node; undefined if it can. */
-function blockerOf({ nodeName, workload: { sourceRequest, status } }: ListedInstance): string | undefined {
+export function blockerOf(
+  { nodeName, workload: { sourceRequest, status } }: ListedInstance,
+): string | undefined {
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";

@@ -336,7 +336,8 @@ interface NextStep {
 }
 
 const STOPPED = "it was stopped meanwhile";
-const UNUSED =
+/** Why a drain leaves a volume on its node. */
+export const UNUSED =
   "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
   'or save its data with "hypercore volume export" and then delete it with "volume remove"';
 

@@ -148,6 +148,7 @@ function details(
     ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
     // The status summary already names the moves that are blocked.
     ...application.pendingMoves.filter((text) => !situation.includes(text)),
+    ...application.services.flatMap(({ name, stopReason }) => stopReason ? `${name}: ${stopReason}` : []),
     ...volumeLines([application]),
     ...operations,
     ...imageLines(application),

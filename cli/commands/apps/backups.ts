@@ -1,10 +1,12 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
+import { restorePreview } from "../../../agent/scheduling/apps/backups/restore_preview.ts";
 import { howToSave } from "../../../agent/spec/directories.ts";
 import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
+import { fetchPreview, printPreview } from "../../client/previews.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
@@ -154,9 +156,8 @@ export async function restore(
 }
 
 /**
- * Asks for confirmation if a restore would replace managed directories, or if the restore point records no
- * images. Returns the affected directories, and a request for exactly the restore point that the user was
- * shown.
+ * Prints what a restore will do, and asks the preview's questions. Returns the affected managed directories,
+ * and the request. After a question, the request names exactly the restore point that the user was shown.
  */
 async function confirmRestore(application: string, options: Options & { yes?: true }, io: Io) {
   const action = `Cannot restore "${application}"`;
@@ -167,42 +168,23 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   });
   const restorePoint = moments[indexAsOf(moments, options.at || Infinity)];
   const folders = restorePoint?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
-  if (restorePoint === undefined || (folders.length === 0 && restorePoint.hasImages)) {
-    return {
-      application,
-      atMs: BigInt(options.at ?? 0),
-      offsite,
-      folders,
-      acceptsUnknownImages: options.yes,
-    };
-  }
-  const at = formatTime(restorePoint.atMs);
-  if (folders.length > 0) {
-    await io.err(formatLines([
-      `All files in ${folders.join(", ")} go back to ${at}, also Compose files, .env and .git.`,
-      'The current files are kept in a new volume. To restore only single files, use "hypercore cp --at" instead.',
-    ]));
-  }
-  if (!restorePoint.hasImages) {
-    await io.err(formatLines([
-      `The restore point of ${at} does not record which images the services had.`,
-      "Running services start again with their current images, and a newer version may migrate the restored data.",
-      `If you have updated an image since then, run "${commandLine`hypercore stop ${application}`}" before the restore.`,
-    ]));
-  }
-  if (!options.yes) {
+  const request = { application, atMs: BigInt(options.at ?? 0), offsite, acceptsUnknownImages: options.yes };
+  if (restorePoint === undefined) return { ...request, folders };
+  const api = connectApi(options, io);
+  const preview =
+    await fetchPreview((previews) => previews.restore(request, { timeoutMs: 0 }), { api, action }) ??
+      restorePreview({ ...restorePoint, application, atMs: Number(restorePoint.atMs), folders });
+  await printPreview(preview, io);
+  if (preview.questions.length === 0) return { ...request, folders };
+  for (const { text } of options.yes ? [] : preview.questions) {
     if (!io.stdinIsTerminal) {
       throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
     }
-    if (!await isConfirmed("Continue?", io)) throw new CommandError(`${action}: nothing was changed`);
+    if (!await isConfirmed(text, io)) throw new CommandError(`${action}: nothing was changed`);
   }
-  return {
-    application,
-    atMs: restorePoint.atMs,
-    offsite,
-    folders,
-    acceptsUnknownImages: options.yes || !restorePoint.hasImages,
-  };
+  const acceptsUnknownImages = options.yes ||
+    preview.questions.some(({ field }) => field === "acceptsUnknownImages");
+  return { ...request, atMs: preview.atMs, folders, acceptsUnknownImages };
 }
 
 /**

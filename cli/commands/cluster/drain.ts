@@ -10,6 +10,7 @@ import { MOVING, showProgress } from "../../client/operations.ts";
 import { WorkloadNames } from "../../client/names.ts";
 import { resolveName } from "../project.ts";
 import { printDone } from "../../output/done.ts";
+import { fetchPreview, printPreview } from "../../client/previews.ts";
 
 type Options = ClientOptions & { json?: true };
 /** Options of `node drain` and `move`. `minUptime` is in milliseconds. */
@@ -46,6 +47,8 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
   const api = connectApi(options, io);
   const action = `Cannot drain "${node}"`;
   const uncordon = commandLine`hypercore node uncordon ${node}`;
+  const preview = await fetchPreview((previews) => previews.drain({ node }), { api, action });
+  if (preview !== undefined) await printPreview(preview, io);
   using interrupt = untilInterrupted(io);
   let isStored: boolean | undefined;
   async function* steps() {

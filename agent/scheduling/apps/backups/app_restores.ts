@@ -23,11 +23,13 @@ import { isRecorded, type RunImage, runImages } from "../core/image_versions.ts"
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "./data_images.ts";
 import { DeletedVolumes, type DeletedVolumesOptions } from "./deleted_volumes.ts";
-import { downAdvice, stoppedAdvice } from "./image_advice.ts";
+import { downAdvice, stoppedAdvice, stoppedWarnings } from "./image_advice.ts";
 import { type AppRestorePoint, recordedImages, type RestorePoints, type Source } from "./restore_points.ts";
 import { StoppedServices, type StoppedServicesOptions } from "./stopped_services.ts";
 import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
 import { denied, type Scope } from "../../../rpc/scope.ts";
+import type { Preview } from "../../../../proto/gen/hypercore/v1/preview_pb.ts";
+import { restorePreview } from "./restore_preview.ts";
 
 export interface AppRestoresOptions
   extends
@@ -142,6 +144,25 @@ export class AppRestores {
     } finally {
       await lock.release(nodeId);
     }
+  }
+
+  /** Returns what {@linkcode restore} would do. Throws like it, but does not require consent. */
+  async preview(application: string, request: RestoreRequest): Promise<Preview> {
+    const { locks, store } = this.#options;
+    const run = { ...request, application, action: `restore "${application}"`, acceptsUnknownImages: true };
+    // Taking the lock fetches the records that the previous command wrote on another node.
+    await (await locks.take(application, run)).release();
+    const { restorePoint: { atMs, volumes }, recorded, stopped } = await this.#plan(run);
+    const isRestored = (volume: string) => volumes.some(({ name }) => name === volume);
+    return restorePreview({
+      atMs,
+      folders: store.folders(application).volumes.filter(({ volume }) => isRestored(volume)).map(({ path }) =>
+        path
+      ),
+      hasImages: recorded.length > 0,
+      application,
+      stoppedWarnings: stoppedWarnings({ recorded, differing: stopped.images() }),
+    });
   }
 
   async #plan(run: Run): Promise<RestorePlan> {

@@ -10,6 +10,7 @@ import { imageOf, isRecorded, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas } from "../core/situation.ts";
 import type { DataHistory } from "../versions/data_history.ts";
 import type { ImageVersionRecords } from "../image_version_records.ts";
+import { stopReason } from "./image_advice.ts";
 
 export interface DataImagesOptions {
   store: Pick<AppStore, "record" | "releases">;
@@ -95,6 +96,13 @@ export class DataImages {
     )
       .map(({ workload }) => workload.sourceRequest!.replica!.service);
     return this.#unstarted(application).filter((service) => !completed.includes(service));
+  }
+
+  /** Returns why a service is stopped if the latest restore has left it stopped, and otherwise undefined. */
+  stopReason(application: string, service: string): string | undefined {
+    if (!this.leftStopped(application).includes(service)) return undefined;
+    const present = this.#replicas(application).find((each) => each.isDesired && each.service === service)!;
+    return stopReason(present, this.#options.versions.dataImages(application)!.images);
   }
 
   /**

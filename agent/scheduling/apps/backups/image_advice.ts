@@ -13,6 +13,20 @@ export interface ImageDifference {
   differing: readonly RunImage[];
 }
 
+/** Returns a warning, for use before a restore, for each service that the restore will leave stopped. */
+export function stoppedWarnings({ recorded, differing }: ImageDifference): string[] {
+  return differing.map((image) =>
+    `${image.service} will stay stopped until you start it or go back to its earlier image: ${
+      comparison(image, recorded)
+    }`
+  );
+}
+
+/** Returns why a service is stopped, if a restore has left it stopped. */
+export function stopReason(present: RunImage, recorded: readonly RunImage[]): string {
+  return `a restore has left it stopped: ${comparison(present, recorded)}`;
+}
+
 /**
  * Returns advice for services that stay stopped after a restore, because their images differ from those at
  * the time of the backup. `revision` is the number of a revision that has the earlier images, if there is

@@ -22,6 +22,9 @@ import {
 import type { ListedRestorePoints, RestorePoints, Source } from "./restore_points.ts";
 import { unprotectedPathsOf } from "./unprotected_paths.ts";
 import { readRegisters, requireUsable } from "./usable_volumes.ts";
+import { create } from "@bufbuild/protobuf";
+import { type Preview, PreviewSchema } from "../../../../proto/gen/hypercore/v1/preview_pb.ts";
+import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 
 const ONLY_OFFSITE = "a single machine has only offsite backups";
 
@@ -69,18 +72,7 @@ export class AppBackups {
     name: string,
     signal: AbortSignal,
   ): Promise<RestorePoint & { folders: string[]; unprotectedPaths: string[]; warnings: string[] }> {
-    const action = `back up "${name}"`;
-    if (this.isOnlyOffsite) {
-      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
-    }
-    this.#requireKnown(name);
-    const volumes = this.#options.restorePoints.currentVolumes(name);
-    if (volumes.length === 0) {
-      const excluded = this.#directories(name);
-      const note = excluded.length > 0 ? ` on the nodes, and backups leave out ${excluded.join(", ")}` : "";
-      throw refusal(action, "precondition", `it has no volumes${note}`);
-    }
-    requireUsable(volumes, { ...this.#options, application: name, action });
+    const volumes = this.#volumesToBackUp(name);
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
     });
@@ -98,6 +90,39 @@ export class AppBackups {
       folders: this.#directories(name),
       unprotectedPaths: unprotectedPathsOf(name, this.#options),
     };
+  }
+
+  /** Returns what {@linkcode backUp} would do. Throws like it. */
+  previewBackup(name: string): Preview {
+    const paths = this.coveredFolders(name);
+    const volumes = this.#volumesToBackUp(name).map(({ name }) => paths[name] ?? name);
+    const omitted = this.#directories(name);
+    return create(PreviewSchema, {
+      notes: [`the backup will contain ${someOf(volumes)}, from a single point in time`],
+      warnings: omitted.length === 0 ? [] : [`the backup will not contain ${omitted.join(", ")}`],
+    });
+  }
+
+  #volumesToBackUp(name: string) {
+    const action = `back up "${name}"`;
+    if (this.isOnlyOffsite) {
+      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
+    }
+    this.#requireKnown(name);
+    const volumes = this.#options.restorePoints.currentVolumes(name);
+    if (volumes.length === 0) {
+      const excluded = this.#directories(name);
+      const note = excluded.length > 0 ? ` on the nodes, and backups leave out ${excluded.join(", ")}` : "";
+      throw refusal(action, "precondition", `it has no volumes${note}`);
+    }
+    requireUsable(volumes, { ...this.#options, application: name, action });
+    return volumes;
+  }
+
+  /** Returns what {@linkcode restore} would do. See {@linkcode AppRestores.preview}. */
+  async previewRestore(name: string, request: RestoreRequest): Promise<Preview> {
+    this.#requireKnown(name);
+    return await this.#restores.preview(name, request);
   }
 
   async list(name: string, source: Source): Promise<ListedRestorePoints> {

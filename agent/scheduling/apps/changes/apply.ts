@@ -26,6 +26,7 @@ import { type Draft, Drafter } from "./draft.ts";
 import { requireExternalVolumes } from "./external_volumes.ts";
 import { mirroredImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
+import { downtimeWarnings } from "./downtime.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
 
@@ -172,6 +173,12 @@ export class ChangeApplier {
     plan.details.push(...workerDetails(revision, changes));
     plan.volumeNodes = volumeNodes;
     plan.warnings.push(...warnings);
+    if (asked.isRollback) {
+      const instances = this.#options.core.replicas(name);
+      plan.warnings.push(
+        ...downtimeWarnings(revision, { application: name, before: baseOf(current), instances }),
+      );
+    }
   }
 
   /**

@@ -167,7 +167,7 @@ export class Drafter {
       isScoped: options.client?.scope !== undefined,
     }));
     plan.lastingWarnings.push(...dataWarnings, ...copies.lastingWarnings);
-    if (options.isDryRun) {
+    if (options.isDryRun && !options.isPreview) {
       plan.warnings.push(
         ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
       );

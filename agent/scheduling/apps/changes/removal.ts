@@ -9,6 +9,7 @@ import { claimsToStore } from "../inventory/claims.ts";
 import type { AppChangesOptions, ChangeOptions } from "./types.ts";
 import { baseOf, currentOf, inheritedNamesOf } from "./current.ts";
 import { refreshRecords } from "./fresh_records.ts";
+import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 
 /** Marks applications for removal, and stores what a later deployment of the same name inherits. */
 export class Remover {
@@ -29,7 +30,7 @@ export class Remover {
       onlyIfWithheld?: boolean;
     },
   ): Promise<Removal> {
-    const { store, locks, core, appVolumes, nodeId } = this.#options;
+    const { store, locks, core, nodeId } = this.#options;
     const action = `remove "${name}"`;
     // This node may have been away while the others completed the migration and opened its ports.
     const isOutdated = onlyIfWithheld && !await refreshRecords(this.#options, options.signal);
@@ -42,17 +43,8 @@ export class Remover {
     }
     const lock = await locks.take(name, { action, ...options });
     try {
-      const record = store.record(name);
-      if (record === undefined) throw notFound(name);
-      const volumes = appVolumes.of(name);
-      const away = volumes().find((each) =>
-        removesVolumes && each.keptFor === undefined && core.unreachable([each.nodeId]).length > 0
-      );
-      if (away !== undefined) {
-        const reason =
-          `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
-        throw refusal(action, "unavailable", reason);
-      }
+      const removal = this.plan(name, { removesVolumes });
+      const record = store.record(name)!;
       // Save the image versions that the application runs, for its next deployment. Skip this during a
       // rollout, when a newer image may already have upgraded a database's files so that the old image cannot
       // use them.
@@ -74,16 +66,37 @@ export class Remover {
         removesVolumes,
         byMinority: !core.hasMajority,
       }, { client: options.client, action, definesServices: false });
-      const services = store.revision(name, record.revision)?.services ?? [];
-      const revision = BigInt(numberOf(record.revision));
-      return {
-        plan: create(PlanSchema, { revision, changes: changesBetween(services, []) }),
-        removesVolumes,
-        volumes,
-      };
+      return removal;
     } finally {
       await lock.release(nodeId);
     }
+  }
+
+  /** Checks a removal and returns its plan, without changing anything. Throws like {@linkcode remove}. */
+  plan(name: string, { removesVolumes }: { removesVolumes: boolean }): Removal {
+    const { store, core, appVolumes } = this.#options;
+    const action = `remove "${name}"`;
+    const record = store.record(name);
+    if (record === undefined) throw notFound(name);
+    const volumes = appVolumes.of(name);
+    const away = volumes().find((each) =>
+      removesVolumes && each.keptFor === undefined && core.unreachable([each.nodeId]).length > 0
+    );
+    if (away !== undefined) {
+      const reason =
+        `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
+      throw refusal(action, "unavailable", reason);
+    }
+    const services = store.revision(name, record.revision)?.services ?? [];
+    const deleted = volumes().filter(({ keptFor }) => removesVolumes && keptFor === undefined);
+    const plan = create(PlanSchema, {
+      revision: BigInt(numberOf(record.revision)),
+      changes: changesBetween(services, []),
+      warnings: deleted.length === 0
+        ? []
+        : [`all data in ${someOf(deleted.map(({ name }) => name))} will be deleted`],
+    });
+    return { plan, removesVolumes, volumes };
   }
 
   /**

@@ -7,11 +7,11 @@
 
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { databaseAt, sharedDatabaseReason } from "../../../../runtime/volumes/databases.ts";
 import { commonWrites } from "../../../spec/directories.ts";
 import { refusal } from "../check_application.ts";
 import { replicaCount } from "../core/releases.ts";
+import { MissingConsent } from "./consent.ts";
 
 /** A mount that contains a database's data directory. */
 interface DatabaseMount {
@@ -61,12 +61,11 @@ export function rejectUndeclaredWriters(
     return `${replicas} replicas of "${name}" would write to the same data in "${targets.join('", "')}"`;
   });
   if (problems.length === 0) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot ${action} without consent: ${
-      problems.join(", and ")
-    }. That can corrupt the data, unless the program ` +
-      "is made for several writers; if it is, add --yes (in the API, allows_shared_writes)",
-    { tag: "shared-writes" },
+  const risk = `${
+    problems.join(", and ")
+  }. That can corrupt the data, unless the program is made for several writers`;
+  throw new MissingConsent(
+    `Cannot ${action} without consent: ${risk}; if it is, add --yes (in the API, allows_shared_writes)`,
+    { tag: "shared-writes", explanation: `${risk}.` },
   );
 }

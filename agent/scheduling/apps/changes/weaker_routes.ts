@@ -6,7 +6,6 @@
 
 import type { HttpRoute, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { isPrivateAddress } from "../../../../runtime/network/private_address.ts";
 import { parseNetwork, trustedProxies } from "../../../proxy/routing/forwarded.ts";
 import {
@@ -29,6 +28,7 @@ import {
 } from "../../../spec/routing.ts";
 import type { Current } from "./current.ts";
 import { weakerResponses } from "./weaker_responses.ts";
+import { MissingConsent } from "./consent.ts";
 
 /** Maximum number of weakened protections that an error names. The others are counted. */
 const MAX_NAMED = 10;
@@ -59,9 +59,13 @@ export function checkRoutes(
   ];
   if (losses.length === 0 || acceptsWeakerRoutes) return losses;
   const more = losses.length > MAX_NAMED ? `; and ${losses.length - MAX_NAMED} more` : "";
+  const otherWay = "Deploy the earlier version with the present routes";
   const message = `Cannot ${action}: ${losses.slice(0, MAX_NAMED).join("; ")}${more}. ` +
-    "Deploy the earlier version with the present routes, or accept this with --yes (in the API, acceptsWeakerRoutes)";
-  throw new RuntimeError("precondition", message, { tag: "weaker-routes" });
+    `${otherWay}, or accept this with --yes (in the API, acceptsWeakerRoutes)`;
+  throw new MissingConsent(message, {
+    tag: "weaker-routes",
+    explanation: `${otherWay} to keep them protected.`,
+  });
 }
 
 /**

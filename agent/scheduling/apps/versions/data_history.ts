@@ -1,6 +1,5 @@
 import { posix } from "node:path";
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
@@ -13,6 +12,7 @@ import { afterRestore, type DataUse, laterRun, type Run, withUses } from "./core
 import { imageNames, imageOf, isSameImage, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { ImageVersionRecords } from "../image_version_records.ts";
+import { MissingConsent } from "../changes/consent.ts";
 
 export interface DataHistoryOptions {
   store: Pick<AppStore, "rollout" | "revision" | "revisions" | "desiredReleases" | "folders">;
@@ -26,6 +26,8 @@ export interface LaterDataConsent {
   /** See `RollbackRequest.accepts_later_data`. */
   acceptsLaterData?: boolean;
   isDryRun?: boolean;
+  /** Whether a dry run must have exactly the warnings and errors of the real change. */
+  isPreview?: boolean;
 }
 
 /**
@@ -47,7 +49,7 @@ export class DataHistory {
   check(
     application: string,
     releases: readonly ServiceRelease[],
-    { action, acceptsLaterData, isDryRun }: LaterDataConsent & { action: string },
+    { action, acceptsLaterData, isDryRun, isPreview }: LaterDataConsent & { action: string },
   ): string[] {
     const history = this.#upToDate(application);
     const risks = releases.flatMap((release) => {
@@ -57,11 +59,12 @@ export class DataHistory {
       const [earlierName, laterName] = imageNames(use, later);
       return `"${use.service}" goes back to ${earlierName} on data that ${laterName} may have changed`;
     });
-    if (risks.length === 0 || acceptsLaterData || isDryRun) return risks;
-    const message = `Cannot ${action}: ${risks.join("; ")}. ` +
-      `If you have a backup of the earlier data, restore it first with "${commandLine`hypercore backup restore ${application} --at TIME`}". ` +
+    if (risks.length === 0 || acceptsLaterData || (isDryRun && !isPreview)) return risks;
+    const explanation =
+      `If you have a backup of the earlier data, restore it first with "${commandLine`hypercore backup restore ${application} --at TIME`}".`;
+    const message = `Cannot ${action}: ${risks.join("; ")}. ${explanation} ` +
       "Otherwise, accept the present data with --yes (in the API, acceptsLaterData)";
-    throw new RuntimeError("precondition", message, { tag: "later-data" });
+    throw new MissingConsent(message, { tag: "later-data", explanation });
   }
 
   /** Stores the images that have started so far. The caller must hold the application's lock. */

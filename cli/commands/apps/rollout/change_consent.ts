@@ -1,22 +1,8 @@
-import { type ErrorTag, tagOf } from "../../../../runtime/lib/error_tags.ts";
+import { type ChangeConsent, CONSENT_QUESTIONS } from "../../../../agent/scheduling/apps/changes/consent.ts";
+import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
-
-/** The fields of a request with which a client accepts a risky image, a weaker route or a second writer. */
-interface ChangeConsent {
-  acceptsLaterData?: boolean;
-  trustsLoadedImages?: boolean;
-  acceptsWeakerRoutes?: boolean;
-  allowsSharedWrites?: boolean;
-}
-
-const QUESTIONS: readonly { tag: ErrorTag; field: keyof ChangeConsent; text: string }[] = [
-  { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
-  { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
-  { tag: "weaker-routes", field: "acceptsWeakerRoutes", text: "Weaken these protections?" },
-  { tag: "shared-writes", field: "allowsSharedWrites", text: "Let the replicas write to the same data?" },
-];
 
 /**
  * Runs a change of an application. If the agent rejects it because it needs the user's consent, gets
@@ -31,7 +17,7 @@ export async function withChangeConsent<T>(
     try {
       return await change(consent);
     } catch (cause) {
-      const question = QUESTIONS.find(({ tag, field }) => tag === tagOf(cause) && !consent[field]);
+      const question = CONSENT_QUESTIONS.find(({ tag, field }) => tag === tagOf(cause) && !consent[field]);
       if (!(cause instanceof CommandError) || question === undefined) throw cause;
       if (!options.yes) {
         if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
