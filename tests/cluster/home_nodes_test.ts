@@ -151,7 +151,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   await step("restore asks, and is refused while another workload uses the folder", async () => {
     assert.match(
       await cli("restore blog", { answer: "n\n", code: 1 }),
-      /All files in \S+third go back[^]*Continue\?/,
+      /all files in \S+third go back[^]*Replace these files\?/,
     );
     write(
       `${dir}/stats/compose.yaml`,

@@ -53,7 +53,9 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
   ]);
   problems.push("shop/db.1 is unhealthy");
   const failed = await against({ apps }, ["restore", "shop"]);
-  assert.deepEqual([failed.code, failed.err], [1, "The volumes are restored, but shop/db.1 is unhealthy\n"]);
+  assert.equal(failed.code, 1);
+  assert.match(failed.err, new RegExp(`^warning: everything written since ${AT} will be gone`, "m"));
+  assert.match(failed.err, /\nThe volumes are restored, but shop\/db.1 is unhealthy\n$/);
   for (const time of ["tomorrow", "2", "2026-02-30", "2026-13-01T00:00:00Z"]) {
     const refused = await against({ apps }, ["restore", "shop", "--at", time]);
     assert.equal(refused.code, 2);

@@ -138,7 +138,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     await sql(first, "delete from orders");
     await assert.rejects(
       typed(first, "hypercore backup restore shop"),
-      /All files in \/srv\/shop go back[^]*--yes/,
+      /all files in \/srv\/shop go back[^]*--yes/,
     );
     const [, kept] = /kept as (\S+)/.exec(
       await typed(first, "hypercore backup restore shop --yes; cd /srv/shop; git diff --exit-code"),
