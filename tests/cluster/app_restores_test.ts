@@ -183,7 +183,8 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     await run("remove shop --volumes");
     await deploy("web:1");
     write("empty");
-    const { volumes: [{ keptAs }], stoppedServices } = JSON.parse(await run(`restore shop --json`));
+    const [json] = (await run("restore shop --json")).split("\n");
+    const { volumes: [{ keptAs }], stoppedServices } = JSON.parse(json);
     assert.deepEqual([read(), stoppedServices, runningWeb()], ["schema 1", [], "web:1"]);
     assert.equal(await Deno.readTextFile(`${n2.dataDir}/volumes/${keptAs}/data/text`), "empty");
   });
