@@ -124,17 +124,19 @@ export class LocalMetrics implements Disposable {
       phase === "running" && container !== undefined ? [{ id, pid: container.pid }] : []
     );
     const atMs = performance.now();
+    const machine = measureMachine();
     const [usage, requests] = await Promise.all([engine.usage(running), proxy.requests()]);
-    return { atMs, machine: measureMachine(), usage, requests: sumByWorkload(requests) };
+    return { atMs, machine, usage, requests: sumByWorkload(requests) };
   }
 }
 
 function measureMachine(): Measurement["machine"] {
-  const [user, nice, system, , , irq, softirq, steal] = Deno.readTextFileSync("/proc/stat")
-    .split("\n", 1)[0].trim().split(/ +/).slice(1).map(Number);
+  // The sum is over all CPUs of the machine, also those that the agent may not use.
+  const [sum, ...cpus] = Deno.readTextFileSync("/proc/stat").match(/^cpu.*/gm)!;
+  const [user, nice, system, , , irq, softirq, steal] = sum.trim().split(/ +/).slice(1).map(Number);
   const { total, available } = Deno.systemMemoryInfo();
   return {
-    cpus: navigator.hardwareConcurrency,
+    cpus: cpus.length,
     busyMs: (user + nice + system + irq + softirq + steal) * TICK_MS,
     memoryBytes: total,
     usedMemoryBytes: total - available,
@@ -166,7 +168,8 @@ export function metricsBetween(before: Measurement, now: Measurement): MeasuredM
   const ids = new Set([...now.usage.keys(), ...now.requests.keys()]);
   return {
     cpus,
-    busyCpus: Math.max(0, busyMs - before.machine.busyMs) / 1000 / seconds,
+    // The kernel counts in whole ticks, which can add up to more than a short interval.
+    busyCpus: Math.min(cpus, Math.max(0, busyMs - before.machine.busyMs) / 1000 / seconds),
     memoryBytes: BigInt(memoryBytes),
     usedMemoryBytes: BigInt(usedMemoryBytes),
     workloads: Array.from(ids, (id) => ({

@@ -70,6 +70,7 @@ Deno.test("metrics are averages between two measurements, also after a restart",
   };
   const { busyCpus, workloads } = metricsBetween(before, now);
   assert.equal(busyCpus, 2);
+  assert.equal(metricsBetween(before, { ...now, atMs: 4_400 }).busyCpus, 4, "at most all CPUs are busy");
   assert.deepEqual(
     workloads.map(({ id, cpus, memoryBytes, requests, errors }) => [id, cpus, memoryBytes, requests, errors]),
     [["a", 0.5, 7n, 5, 0.5], ["restarted", 0.1, 8n, 0, 0], ["new", 0, 9n, 0, 0], ["elsewhere", 0, 0n, 1, 0]],
