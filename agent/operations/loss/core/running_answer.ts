@@ -20,6 +20,8 @@ const ACTIVITIES = {
   failover: ["starting", "is failing over to another node", "are failing over to other nodes"],
   starting: ["starting", "is starting", "are starting"],
   stopped: ["stopped", "was stopped on purpose", "were stopped on purpose"],
+  // A service may have no replicas by design, for example if it only runs jobs.
+  scaledToZero: ["running", "is scaled to 0", "are scaled to 0"],
 } as const;
 
 type Activity = keyof typeof ACTIVITIES | "running";
@@ -56,7 +58,8 @@ export function runningAnswer(knowledge: AnswerInput): Answer<RunningState> {
   const count = `${running} of ${countOf(services.length, "service")} ${
     running === 1 ? "is" : "are"
   } running`;
-  return { state: others[0].state, text: services.length === 1 ? `${details}.` : `${count}. ${details}.` };
+  const state = running === 0 && others[0].state === "running" ? "stopped" : others[0].state;
+  return { state, text: services.length === 1 ? `${details}.` : `${count}. ${details}.` };
 }
 
 function servicesOf(application: AppState, knowledge: AnswerInput): Service[] {
@@ -64,14 +67,12 @@ function servicesOf(application: AppState, knowledge: AnswerInput): Service[] {
   if (status === "removing") return [];
   const isUpdating = status === "rolling out" && troubles.length === 0;
   const failure = isUpdating ? "starting" : status === "unhealthy" ? "unhealthy" : "down";
-  // Include a service without replicas if it has a problem. A global service has no replicas while no node
-  // meets its constraints.
-  const wanted = application.services.filter(({ name, replicas }) =>
-    replicas > 0 || troubles.some((text) => text.startsWith(`"${name}" `))
-  );
-  return wanted.map(({ name, ready, replicas, stopped, workloadIds }): Service => {
+  return application.services.map(({ name, ready, replicas, stopped, workloadIds }): Service => {
     const service = { name: `${application.name}/${name}` };
     if (ready > 0) return { ...service, activity: "running" };
+    // A global service has no replicas while no node meets its constraints, which is a problem.
+    const hasTrouble = troubles.some((text) => text.startsWith(`"${name}" `));
+    if (replicas === 0 && !hasTrouble) return { ...service, activity: "scaledToZero" };
     if (replicas > 0 && stopped >= replicas) return { ...service, activity: "stopped" };
     const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
       .map((each) => activityInOutage(each, knowledge)).find((each) => each !== undefined);
