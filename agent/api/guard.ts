@@ -96,24 +96,29 @@ export function authorize(
   if (rule.role === "none") return {};
   const principal = policy.principalOf === undefined ? ANYONE : authenticate(auth, policy);
   if ("kind" in principal) return { refusal: principal };
-  const { name, role, scope } = principal;
-  if (!hasRole(principal, rule.role)) {
-    const reason =
-      `Cannot handle the request: it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
-    return { principal, refusal: { kind: "role", reason } };
-  }
-  if (scope !== undefined && rule.scope === undefined) {
-    const reason = `Cannot handle the request: the token "${name}" can only use the workloads of "${scope}"`;
-    return { principal, refusal: { kind: "role", reason } };
-  }
-  if (scope !== undefined && rule.needsDataRight && !principal.managesData) {
-    const reason =
-      `Cannot handle the request: the token "${name}" has no right to secrets, backups and volume data; ` +
-      `an administrator can grant it with "${commandLine`hypercore token update ${name} --data`}"`;
-    return { principal, refusal: { kind: "role", reason } };
+  const missing = missingRight(principal, rule);
+  if (missing !== undefined) {
+    return { principal, refusal: { kind: "role", reason: `Cannot handle the request: ${missing}` } };
   }
   const reason = policy.limits?.admit(principal, { isRecorded: rule.recorded !== undefined });
   return reason === undefined ? { principal } : { principal, refusal: { kind: "limit", reason } };
+}
+
+/** Returns why a client may not call a method with this rule, whatever the request is; undefined if it may. */
+export function missingRight(
+  principal: Principal,
+  rule: Pick<AccessRule, "role" | "scope" | "needsDataRight">,
+): string | undefined {
+  const { name, role, scope } = principal;
+  if (rule.role === "none") return undefined;
+  if (!hasRole(principal, rule.role)) {
+    return `it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
+  }
+  if (scope === undefined) return undefined;
+  if (rule.scope === undefined) return `the token "${name}" can only use the workloads of "${scope}"`;
+  if (!rule.needsDataRight || principal.managesData) return undefined;
+  return `the token "${name}" has no right to secrets, backups and volume data; ` +
+    `an administrator can grant it with "${commandLine`hypercore token update ${name} --data`}"`;
 }
 
 /** Error message for a call that is aborted because the client's token or login is no longer valid. */

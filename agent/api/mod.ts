@@ -56,7 +56,8 @@ export function openAccess(
 ): Tokens {
   const { core, view, network } = cluster;
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
-  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits }));
+  const apis = () => stack.features.flatMap(({ clientApis = [] }) => clientApis);
+  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, apis }));
 }
 
 /** Starts serving calls from other nodes. All features must have been opened before. */

@@ -1856,6 +1856,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ShowTokenResponse.token": "The token in a node's data directory has the name \"local\".",
   "hypercore.v1.ShowTokenResponse.used": "What counts towards the limits in the token's scope. Absent if the token has no scope.",
   "hypercore.v1.ShowTokenResponse.limits": "The lowest limits among all tokens with the same scope, which are those in force.",
+  "hypercore.v1.ShowTokenResponse.methods": "The methods that the token may call, such as \"AppService/Scale\". A call can still be denied because of\nwhat its request names.",
   "hypercore.v1.RemoveTokenResponse.unconfirmed_nodes": "As in CreateTokenResponse.",
   "hypercore.v1.ReplaceApiKeyResponse.pin": "Hash of the API's new TLS public key, with which clients pin it: \"sha256//\" followed by base64.",
   "hypercore.v1.TransferService": "Transfers a workload's volumes between nodes, as part of a move. The destination node calls the source\nnode; only Accept and Take go in the other direction. Implemented in\nagent/scheduling/moves/transfer_service.ts.",

@@ -30,7 +30,7 @@ export interface Tokens extends Feature {
 }
 
 /** Opens the store of API tokens and the `TokenService`. */
-export function openTokens(options: Pick<TokenServiceOptions, "cluster" | "limits">): Tokens {
+export function openTokens(options: Pick<TokenServiceOptions, "cluster" | "limits" | "apis">): Tokens {
   const { records } = options.cluster;
   const tokens = new ApiTokens(records);
   const key = new ApiKey(records);

@@ -6,9 +6,12 @@ import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { membersBelow } from "../../cluster/state/core/upgrades.ts";
 import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
+import type { ClientApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import type { ScopeLimits } from "../../scheduling/placement/scope_limits.ts";
+import { missingRight } from "../guard.ts";
+import { accessTable } from "../interceptors.ts";
 import type { ApiKey } from "../tls/own_certificate.ts";
 import type { ApiTokens } from "./api_tokens.ts";
 import { hasLimits } from "./token_rules.ts";
@@ -23,11 +26,13 @@ export interface TokenServiceOptions {
   key: Pick<ApiKey, "pin" | "replace">;
   cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "locks" | "signal">;
   limits: Pick<ScopeLimits, "used">;
+  /** Returns all services for clients. They are known only once the node has started. */
+  apis: () => readonly ClientApi[];
 }
 
 /** Returns the service that manages API tokens. */
 export function tokenService(
-  { tokens, key, cluster, limits }: TokenServiceOptions,
+  { tokens, key, cluster, limits, apis }: TokenServiceOptions,
 ): ServiceImpl<typeof TokenService> {
   return {
     async create(request, context) {
@@ -51,12 +56,16 @@ export function tokenService(
       return { token, unconfirmedNodes };
     },
     show(_request, context) {
-      const { name, role, scope } = principalOf(context)!;
+      const principal = principalOf(context)!;
+      const { name, role, scope } = principal;
+      const methods = [...accessTable(apis())].flatMap(([method, rule]) =>
+        missingRight(principal, rule) === undefined ? method : []
+      );
       const token = tokens.find(name) ?? { name, role };
-      if (scope === undefined) return { token };
+      if (scope === undefined) return { token, methods };
       const { milliCpus, memoryBytes, replicas } = limits.used(scope);
       const used = { cpus: milliCpus / 1000, memoryBytes: BigInt(memoryBytes), replicas };
-      return { token, used, limits: tokens.limitsOf(scope) };
+      return { token, used, limits: tokens.limitsOf(scope), methods };
     },
     list: () => ({ tokens: tokens.list() }),
     async remove({ name }) {
