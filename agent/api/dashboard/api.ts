@@ -8,6 +8,7 @@ import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.t
 import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { LogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
@@ -34,6 +35,7 @@ export const api = {
   history: createClient(HistoryService, transport),
   logs: createClient(LogService, transport),
   loss: createClient(LossService, transport),
+  previews: createClient(PreviewService, transport),
   terminals: createClient(TerminalService, transport),
   volumes: createClient(VolumeService, transport),
   certificates: createClient(CertificateService, transport),

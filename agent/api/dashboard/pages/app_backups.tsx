@@ -5,6 +5,7 @@ import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { backupWarnings, restoreWarnings } from "../outcomes.ts";
+import { consentOf, previewOf } from "../components/preview.tsx";
 
 /**
  * How often the list of an application's backups is refreshed to show new scheduled ones, in milliseconds.
@@ -28,6 +29,7 @@ export function AppBackups({ application }: { application: string }) {
         icon="disk"
         title={`Back up ${application}?`}
         confirm="Back up now"
+        preview={previewOf((_form, call) => api.previews.backup({ application }, call))}
         run={async (_form, { call }) => {
           const done = await api.apps.backup({ application }, call);
           const { atMs, nodes } = done.moment!;
@@ -37,9 +39,7 @@ export function AppBackups({ application }: { application: string }) {
             warnings: backupWarnings(done),
           };
         }}
-      >
-        <p>All its volumes are backed up at the same point in time.</p>
-      </ActionButton>
+      />
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
       </p>)}
@@ -58,7 +58,6 @@ export function AppBackups({ application }: { application: string }) {
               ...restorePoint,
               volumes: restorePoint.volumes.map((name) => value.coveredFolders[name] ?? name),
             }}
-            folders={restorePoint.volumes.flatMap((name) => value.coveredFolders[name] ?? [])}
           />
         ))}
       </ol>
@@ -67,10 +66,9 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, restorePoint: { atMs, volumes, nodes, isLost, hasImages }, folders }: {
+  { application, restorePoint: { atMs, volumes, nodes, isLost } }: {
     application: string;
     restorePoint: AppMoment;
-    folders: string[];
   },
 ) {
   const date = new Date(Number(atMs));
@@ -85,33 +83,15 @@ function RestorePoint(
             isDestructive
             title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
             confirm={`Restore ${application}`}
-            run={async (_form, { call }) => {
-              const done = await api.apps.restore(
-                { application, atMs, acceptsUnknownImages: !hasImages },
-                call,
-              );
+            preview={previewOf((_form, call) => api.previews.restore({ application, atMs }, call))}
+            run={async (_form, { plan, call }) => {
+              const done = await api.apps.restore({ application, atMs: plan.atMs, ...consentOf(plan) }, call);
               return {
                 text: `${application} was restored from the backup of ${date.toLocaleString()}`,
                 warnings: restoreWarnings(done),
               };
             }}
-          >
-            {folders.length > 0 && (
-              <p>
-                All files in {folders.join(", ")} are restored too, including Compose files, .env and .git.
-              </p>
-            )}
-            {!hasImages && (
-              <p>
-                This backup does not record the images. Services start again with their present images, which
-                may migrate the data.
-              </p>
-            )}
-            <p>
-              The application's services are stopped during the restore. The replaced data is kept in new
-              volumes.
-            </p>
-          </ActionButton>
+          />
         )}
       </div>
     </li>

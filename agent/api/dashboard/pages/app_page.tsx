@@ -1,10 +1,5 @@
 import { useState } from "preact/hooks";
-import type {
-  RevisionState,
-  ServiceChange,
-  ServiceState,
-} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { tagOf } from "../../../../runtime/lib/error_tags.ts";
+import type { RevisionState, ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
 import { AppBackups } from "./app_backups.tsx";
@@ -13,7 +8,7 @@ import { AppLog, type LogChoice } from "./app_log.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "../cluster.ts";
-import { formatCount, formatTime } from "../format.ts";
+import { formatTime } from "../format.ts";
 import { followRollout } from "../outcomes.ts";
 import { removalText } from "./removal_text.ts";
 import { linkTo } from "../route.ts";
@@ -21,6 +16,8 @@ import { Status } from "../components/status.tsx";
 import { ProblemList } from "./problem_list.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { WorkloadTable } from "./workload_list.tsx";
+import { consentOf, Differences, previewOf } from "../components/preview.tsx";
+import { ServiceActions } from "./service_actions.tsx";
 
 /**
  * How often the application's state is polled, in milliseconds. Polling is needed because a scoped token
@@ -84,7 +81,6 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
                 key={String(revision.number)}
                 name={name}
                 revision={revision}
-                hasData={hasData}
                 nowMs={cluster.agentTime(Date.now())}
               />
             ))}
@@ -95,9 +91,6 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
   );
 }
 
-const SHARED_WRITES = "The replicas would write to the same data. That can corrupt the data, unless the " +
-  "program is made for several writers. If it is, tick the box, and scale again.";
-
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
   const { replicas, ready, image } = service;
   return (
@@ -107,42 +100,16 @@ function ServiceCard({ name, service }: { name: string; service: ServiceState })
         <span class={ready < replicas ? "warn" : "good"}>{ready} of {replicas} ready</span>
       </div>
       <small>{image}</small>
-      <ActionButton
-        label="Scale"
-        title={`Scale ${service.name} of ${name}`}
-        confirm="Scale"
-        run={async (form, { report, call }) => {
-          const count = Number(form.get("replicas"));
-          const request = {
-            application: name,
-            replicas: { [service.name]: count },
-            allowsSharedWrites: form.has("sharedWrites"),
-          };
-          const { warnings } = await followRollout(api.apps.scale(request, call), report).catch((cause) => {
-            if (tagOf(cause) !== "shared-writes") throw cause;
-            throw new Error(SHARED_WRITES, { cause });
-          });
-          return { text: `${service.name} has ${formatCount(count, "replica")}`, warnings };
-        }}
-      >
-        <label>
-          Replicas <input name="replicas" type="number" min="0" max="1000" defaultValue={replicas} required />
-        </label>
-        {Object.keys(service.volumes).length > 0 && (
-          <label class="check">
-            <input type="checkbox" name="sharedWrites" /> Let the replicas write to the same data
-          </label>
-        )}
-      </ActionButton>
+      {service.stopReason !== "" && <p class="problem">{service.name}: {service.stopReason}</p>}
+      <ServiceActions application={name} service={service} />
     </li>
   );
 }
 
 function Revision(
-  { name, revision, hasData, nowMs }: {
+  { name, revision, nowMs }: {
     name: string;
     revision: RevisionState;
-    hasData: boolean;
     nowMs: number;
   },
 ) {
@@ -161,29 +128,15 @@ function Revision(
             label="Roll back"
             title={`Roll ${name} back to revision ${number}?`}
             confirm="Roll back"
-            run={async (form, { report, call }) => {
-              const request = {
-                application: name,
-                revision: number,
-                acceptsLaterData: form.has("later-data"),
-                acceptsWeakerRoutes: form.has("weaker-routes"),
-              };
+            preview={previewOf((_form, call) =>
+              api.previews.rollback({ application: name, revision: number }, call)
+            )}
+            run={async (_form, { plan, report, call }) => {
+              const request = { application: name, revision: number, ...consentOf(plan) };
               const { warnings } = await followRollout(api.apps.rollback(request, call), report);
               return { text: `${name} was rolled back to revision ${number}`, warnings };
             }}
-          >
-            <p>The services get their earlier images and settings. Their data stays as it is.</p>
-            {hasData && (
-              <label>
-                <input type="checkbox" name="later-data" />{" "}
-                Start an earlier image even on data that a later image may have changed
-              </label>
-            )}
-            <label>
-              <input type="checkbox" name="weaker-routes" />{" "}
-              Roll back even if a route loses an allow list, a password or another protection
-            </label>
-          </ActionButton>
+          />
         )}
       </div>
       {problem !== "" && <p class="problem">{problem}</p>}
@@ -192,49 +145,29 @@ function Revision(
   );
 }
 
-/** List of the services that a revision changes, with the old and new values of their fields. */
-function Differences({ changes }: { changes: readonly ServiceChange[] }) {
-  const changed = changes.filter(({ action }) => action !== "keep");
-  return (
-    <ul class="changes">
-      {changed.map(({ service, action, fields }) => (
-        <li key={service}>
-          <strong>{service}</strong> {action}
-          {fields.map(({ field, before, after }) => (
-            <div key={field}>
-              <code>{field}</code> {before !== "" && <del>{before}</del>} {after !== "" && <ins>{after}</ins>}
-            </div>
-          ))}
-        </li>
-      ))}
-    </ul>
-  );
-}
-
 function AppActions({ name }: { name: string }) {
   return (
     <>
       <ActionButton
-        label="Restart"
+        label="Restart all"
         icon="restart"
         title={`Restart all replicas of ${name}?`}
         confirm="Restart"
+        preview={previewOf((_form, call) => api.previews.restart({ application: name }, call))}
         run={async (_form, { report, call }) => {
           const { warnings } = await followRollout(api.apps.restart({ application: name }, call), report);
           return { text: `${name} was restarted`, warnings };
         }}
-      >
-        <p>
-          They restart one at a time, and keep their files and images. A service with one replica is down
-          meanwhile.
-        </p>
-      </ActionButton>
+      />
       <ActionButton
         label="Remove"
         icon="stop"
         isDestructive
         title={`Remove ${name}?`}
         confirm={`Remove ${name}`}
+        preview={previewOf((form, call) =>
+          api.previews.remove({ application: name, removeVolumes: form.has("volumes") }, call)
+        )}
         run={async (form, { report, call }) => {
           const removeVolumes = form.has("volumes");
           const outcome = await followRollout(
@@ -245,10 +178,8 @@ function AppActions({ name }: { name: string }) {
           return { text: removalText(name, outcome.volumes), warnings: outcome.warnings };
         }}
       >
-        <p>All its replicas stop, and its revisions are deleted.</p>
         <label class="check">
-          <input type="checkbox" name="volumes" />{" "}
-          Also delete its volumes with their data, except the project's directories
+          <input type="checkbox" name="volumes" /> Also delete its volumes
         </label>
       </ActionButton>
     </>

@@ -7,6 +7,7 @@ import { followMoves } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
 import { WorkloadTable } from "./workload_list.tsx";
+import { previewOf } from "../components/preview.tsx";
 
 /** Page of a node: its load, its workloads, and the round-trip times to other nodes. */
 export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) {
@@ -108,29 +109,24 @@ function NodeActions({ cluster, name, cordoned }: { cluster: Cluster; name: stri
         label="Cordon"
         title={`Keep new workloads away from ${name}?`}
         confirm="Cordon"
+        preview={previewOf((_form, call) => api.previews.cordon({ node: name }, call))}
         run={async (_form, { call }) => {
           await api.admin.cordon({ node: name, cordoned: true }, call);
           return `${name} accepts no new workloads`;
         }}
-      >
-        <p>Its workloads stay where they are.</p>
-      </ActionButton>
+      />
       <ActionButton
         label="Drain"
         icon="move"
         title={`Move all workloads away from ${name}?`}
         confirm="Drain"
+        preview={previewOf((_form, call) => api.previews.drain({ node: name }, call))}
         run={async (_form, { report, call }) => {
           const titleOf = (id: string) => cluster.workloadTitle(id);
           await followMoves(api.admin.drain({ node: name }, call), { report, titleOf });
           return `${name} is drained`;
         }}
-      >
-        <p>
-          The workloads move to other nodes, even if you close this page. The node accepts no new workloads
-          until you uncordon it.
-        </p>
-      </ActionButton>
+      />
     </>
   );
 }

@@ -17,6 +17,7 @@ import { TerminalSection } from "./terminal.tsx";
 import { followMoves } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
+import { previewOf } from "../components/preview.tsx";
 
 /** Page of a workload, with load, requests and log. */
 export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) {
@@ -171,29 +172,25 @@ function WorkloadActions(
         icon="restart"
         title={`Restart ${title}?`}
         confirm="Restart"
+        preview={previewOf((_form, call) => api.previews.restartWorkload({ id }, call))}
         run={async (_form, { call }) => {
           await api.workloads.restart({ id }, call);
           return `${title} was restarted`;
         }}
-      >
-        <p>The workload keeps its files. It serves no requests until it runs again.</p>
-      </ActionButton>
+      />
       {others.length > 0 && application === "" && (
         <ActionButton
           label="Move"
           icon="move"
           title={`Move ${title} to another node?`}
           confirm="Move"
+          preview={previewOf((form, call) => api.previews.move({ id, to: String(form.get("to")) }, call))}
           run={async (form, { report, call }) => {
             const events = api.admin.move({ id, to: String(form.get("to")) }, call);
             await followMoves(events, { report, titleOf: () => title });
             return `${title} was moved`;
           }}
         >
-          <p>
-            The workload moves together with its volumes. Without volumes, it starts on the new node before it
-            stops on this one.
-          </p>
           <label>
             Node
             <select name="to">
@@ -210,13 +207,12 @@ function WorkloadActions(
           isDestructive
           title={`Stop ${title} for good?`}
           confirm={`Stop ${title}`}
+          preview={previewOf((_form, call) => api.previews.removeWorkload({ id }, call))}
           run={async (_form, { call }) => {
             await api.cluster.stop({ id }, call);
             return `${title} was stopped`;
           }}
-        >
-          <p>The container and its files are deleted. Its volumes remain.</p>
-        </ActionButton>
+        />
       )}
     </>
   );

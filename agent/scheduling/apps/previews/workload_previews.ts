@@ -73,6 +73,9 @@ export function workloadPreviews(
     },
     drain(request) {
       const node = view.node(request.node);
+      if (node.life !== "live") {
+        return { warnings: [`nothing can move, because ${node.name} is unreachable`] };
+      }
       const [nodes, all] = [core.nodes(), workloadsOn(node)];
       const globals = all.filter(({ workload }) => workload.sourceRequest?.replica?.isGlobal);
       const others = all.filter((each) => !globals.includes(each));
