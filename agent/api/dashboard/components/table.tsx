@@ -10,7 +10,7 @@ const COLLATOR = new Intl.Collator(undefined, { numeric: true });
 /** Column of a {@linkcode Table}. */
 export interface Column<Item> {
   title: string;
-  /** Returns the value to sort by. If absent, the table cannot be sorted by this column. */
+  /** Returns the value to sort by, which the search also finds if it is a text. If absent, the table cannot be sorted by this column. */
   value?: (item: Item) => string | number;
   cell: (item: Item) => ComponentChildren;
   /** Whether the column contains numbers, which are aligned to the right. */
@@ -23,7 +23,7 @@ export interface TableProps<Item> {
   columns: readonly Column<Item>[];
   items: readonly Item[];
   keyOf: (item: Item) => string;
-  /** Returns the searchable text of an item. */
+  /** Returns what the search finds of an item, besides the values of its columns. */
   textOf: (item: Item) => string;
   /** Content shown instead of the table if `items` is empty. */
   empty: ComponentChildren;
@@ -40,7 +40,8 @@ export function Table<Item>(props: TableProps<Item>) {
 
   const words = search.toLowerCase().split(/\s+/).filter(Boolean);
   const found = words.length === 0 ? [...items] : items.filter((item) => {
-    const text = textOf(item).toLowerCase();
+    const values = columns.map(({ value }) => value?.(item)).filter((value) => typeof value === "string");
+    const text = [textOf(item), ...values].join(" ").toLowerCase();
     return words.every((word) => text.includes(word));
   });
   const value = order && columns[order.column].value;

@@ -66,7 +66,7 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
     },
     {
       title: "Used by",
-      value: (item) => item.usedBy,
+      value: ({ usedBy }) => usedBy && cluster.workloadTitle(usedBy),
       cell: (item) => {
         if (item.usedBy === "") {
           return <small>nothing{item.workload !== "" && `, last used by ${item.workload}`}</small>;
