@@ -3,7 +3,7 @@ import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
+import { type FoundLine, LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
@@ -95,6 +95,31 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     assert.equal((await logs("shop/web", "--until", "1h")).out, "");
     assert.match((await logs("shop/wob")).err, /"shop\/wob": application "shop" has the services web, db/);
     assert.match((await logs("shop/web.2")).err, /its service has no such replica/);
+  });
+
+  await t.step("a search has the lines of replaced replicas, and pages through all nodes", async () => {
+    const client = clientOf(n1, LogService);
+    const { lines } = await client.search({ names: ["shop/web"], text: "WEB:" });
+    assert.deepEqual(lines.map(({ node, text }) => `${node} ${text}`), ["n3 web:1 on n3", "n2 web:2 on n2"]);
+    await assert.rejects(client.search({ names: ["shop/wob"] }), /has the services web, db/);
+    await assert.rejects(client.search({ names: ["shop"], text: "x".repeat(257) }), /at most 256 characters/);
+
+    assert.equal(await deploy("pages", { a: ["a:1", "n1"], b: ["b:1", "n2"] }), "");
+    const written = Array.from({ length: 700 }, (_, n) => `line ${n}`);
+    await write(engines.n1, "a:1", `${written.join("\n")}\n`);
+    await write(engines.n2, "b:1", `${written.join("\n")}\n`);
+    const found: FoundLine[] = [];
+    let before = {};
+    do {
+      const page = await client.search({ names: ["pages"], text: "line", before });
+      found.unshift(...page.lines);
+      before = page.older;
+      await write(engines.n2, "b:1", "a later line\n");
+    } while (Object.keys(before).length > 0);
+    for (const node of ["n1", "n2"]) {
+      assert.deepEqual(found.filter((line) => line.node === node).map(({ text }) => text), written);
+    }
+    assert.equal(await problemOf(apps.remove({ application: "pages" })), "");
   });
 
   await t.step("a node that is down is named only if it has lines, which are back with it", async () => {

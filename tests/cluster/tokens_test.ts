@@ -73,7 +73,7 @@ const OPERATE = words(`
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
-  LogService/Read
+  LogService/Read LogService/Search
   MirrorService/Compare MirrorService/Set
   CoverService/Settle CoverService/FindWriters
   OffsiteService/BackUp OffsiteService/Restore
@@ -267,6 +267,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       await assert.rejects(ci.stats.read({ ids: ["shop-web", id] }), missing);
       await assert.rejects(messages(ci.workloads.streamLogs({ id })), missing);
       await assert.rejects(messages(ci.logs.read({ names: ["shop-web", id] })), missing);
+      await assert.rejects(ci.logs.search({ names: ["shop-web", id], text: "a" }), missing);
       await assert.rejects(messages(ci.workloads.exec(execOf(id))), missing);
       await assert.rejects(ci.workloads.execSync({ id, args: ["true"] }), missing);
       for (const init of [{}, { method: "PUT", body: "" }]) {

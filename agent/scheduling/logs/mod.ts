@@ -2,7 +2,7 @@
  * Reads the logs of applications, services and workloads from all nodes, including the logs of removed
  * containers. Log lines stay on the node that wrote them. A call resolves the requested names (selection.ts),
  * lists the logs on the nodes that have any (log_tag.ts, survey.ts), merges the lines by time (history.ts),
- * and then follows the running containers (follow.ts).
+ * and then follows the running containers (follow.ts). A search instead asks each node to scan its own logs (search.ts, scan.ts).
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
@@ -12,6 +12,7 @@ import {
   NodeLogService,
   type ReadLogsRequest,
   ReadLogsRequestSchema,
+  SearchLogsRequestSchema,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -21,12 +22,15 @@ import { removeLogsWithApplications } from "./cleanup.ts";
 import { followLogs } from "./follow.ts";
 import { History } from "./history.ts";
 import { NodeReader } from "./node_reader.ts";
+import { LogScanner } from "./scan.ts";
+import { searchLogs } from "./search.ts";
 import { checkNames, Selection } from "./selection.ts";
 import { listLocalLogs, surveyLogs } from "./survey.ts";
 import type { LogEvent, LogsOptions } from "./types.ts";
 
 /** Opens the API services for logs, and starts deleting the logs of applications that are removed. */
 export function openLogs(options: LogsOptions): Feature {
+  const scanner = new LogScanner(options.engine);
   return {
     ...removeLogsWithApplications(options),
     clientApis: [clientApi(LogService, {
@@ -34,6 +38,8 @@ export function openLogs(options: LogsOptions): Feature {
         async *read(request, context) {
           for await (const event of readLogs(request, context, options)) yield { event };
         },
+        search: (request, context) =>
+          searchLogs(request, { ...options, scanner, scope: scopeOf(context), signal: context.signal }),
       },
       // Reading logs requires the role "operate", because logs can contain secrets.
       access: {
@@ -42,6 +48,7 @@ export function openLogs(options: LogsOptions): Feature {
           scope: "request",
           instead: "POST /cluster.services.api.ClusterService/Logs",
         },
+        search: { role: "operate", scope: "request" },
       },
       fields: [
         rules(ReadLogsRequestSchema, {
@@ -49,11 +56,18 @@ export function openLogs(options: LogsOptions): Feature {
           resume: "nested",
           ...all("free", "follow tail sinceMs untilMs"),
         }),
+        rules(SearchLogsRequestSchema, {
+          names: ({ names }, scope) => checkNames(names, { scope, apps: options.apps }),
+          ...all("free", "text untilMs before"),
+        }),
         rules(LogResumptionSchema, all("free", "followingMs positions")),
       ],
     })],
     peerApis: [peerApi(NodeLogService, {
-      methods: { list: (request) => ({ logs: listLocalLogs(request, options.engine) }) },
+      methods: {
+        list: (request) => ({ logs: listLocalLogs(request, options.engine) }),
+        scan: (request, { signal }) => scanner.scan(request, signal),
+      },
     })],
   };
 }

@@ -15,7 +15,7 @@ export interface LogsOptions {
   core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   network: Pick<PeerNetwork, "client">;
-  engine: Pick<ContainerEngine, "listLogs" | "removeLogs">;
+  engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;
   manager: Pick<WorkloadManager, "watch">;
   apps: Pick<AppStore, "names" | "record" | "releases" | "idsOf" | "watch">;
   search: Pick<LogSearch, "locate">;

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/log.proto.
  */
 export const file_hypercore_v1_log: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvbG9nLnByb3RvEgxoeXBlcmNvcmUudjEiwQEKD1JlYWRMb2dzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEhUKCHNpbmNlX21zGAQgASgDSAGIAQESFQoIdW50aWxfbXMYBSABKANIAogBARIrCgZyZXN1bWUYBiABKAsyGy5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbkIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIpYBCg1Mb2dSZXN1bXB0aW9uEhQKDGZvbGxvd2luZ19tcxgBIAEoAxI9Cglwb3NpdGlvbnMYAiADKAsyKi5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbi5Qb3NpdGlvbnNFbnRyeRowCg5Qb3NpdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIs4BChBSZWFkTG9nc1Jlc3BvbnNlEigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkxvZ3NTdGFydEgAEicKBWxpbmVzGAIgASgLMhYuaHlwZXJjb3JlLnYxLkxvZ0xpbmVzSAASLAoHbWlzc2luZxgDIAEoCzIZLmh5cGVyY29yZS52MS5NaXNzaW5nTG9nc0gAEjAKCWZvbGxvd2luZxgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dzRm9sbG93aW5nSABCBwoFZXZlbnQiQQoJTG9nc1N0YXJ0Eg0KBW5hbWVzGAEgAygJEhMKC3dpdGhvdXRfbG9nGAIgAygJEhAKCGlzX2dyb3VwGAMgASgIIm8KCExvZ0xpbmVzEgwKBG5hbWUYASABKAkSEwoLd29ya2xvYWRfaWQYAiABKAkSDAoEbm9kZRgDIAEoCRIMCgRkYXRhGAQgASgMEhIKCndyaXR0ZW5fbXMYBSABKAMSEAoIcG9zaXRpb24YBiABKAkiOgoLTWlzc2luZ0xvZ3MSDAoEbm9kZRgBIAEoCRIOCgZyZWFzb24YAiABKAkSDQoFbmFtZXMYAyADKAkiHgoNTG9nc0ZvbGxvd2luZxINCgVhdF9tcxgBIAEoAyI9Cg9MaXN0TG9nc1JlcXVlc3QSFAoMYXBwbGljYXRpb25zGAEgAygJEhQKDHdvcmtsb2FkX2lkcxgCIAMoCSI3ChBMaXN0TG9nc1Jlc3BvbnNlEiMKBGxvZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuTm9kZUxvZyJsCgdOb2RlTG9nEhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBG5hbWUYAiABKAkSFgoOYXBwbGljYXRpb25faWQYAyABKAkSEgoKY3JlYXRlZF9tcxgEIAEoAxISCgpyZW1vdmVkX21zGAUgASgDMlUKCkxvZ1NlcnZpY2USRwoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkTG9nc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZExvZ3NSZXNwb25zZTABMlcKDk5vZGVMb2dTZXJ2aWNlEkUKBExpc3QSHS5oeXBlcmNvcmUudjEuTGlzdExvZ3NSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkxpc3RMb2dzUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChZoeXBlcmNvcmUvdjEvbG9nLnByb3RvEgxoeXBlcmNvcmUudjEiwQEKD1JlYWRMb2dzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIOCgZmb2xsb3cYAiABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEhUKCHNpbmNlX21zGAQgASgDSAGIAQESFQoIdW50aWxfbXMYBSABKANIAogBARIrCgZyZXN1bWUYBiABKAsyGy5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbkIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIpYBCg1Mb2dSZXN1bXB0aW9uEhQKDGZvbGxvd2luZ19tcxgBIAEoAxI9Cglwb3NpdGlvbnMYAiADKAsyKi5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbi5Qb3NpdGlvbnNFbnRyeRowCg5Qb3NpdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIs4BChBSZWFkTG9nc1Jlc3BvbnNlEigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkxvZ3NTdGFydEgAEicKBWxpbmVzGAIgASgLMhYuaHlwZXJjb3JlLnYxLkxvZ0xpbmVzSAASLAoHbWlzc2luZxgDIAEoCzIZLmh5cGVyY29yZS52MS5NaXNzaW5nTG9nc0gAEjAKCWZvbGxvd2luZxgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dzRm9sbG93aW5nSABCBwoFZXZlbnQiQQoJTG9nc1N0YXJ0Eg0KBW5hbWVzGAEgAygJEhMKC3dpdGhvdXRfbG9nGAIgAygJEhAKCGlzX2dyb3VwGAMgASgIIm8KCExvZ0xpbmVzEgwKBG5hbWUYASABKAkSEwoLd29ya2xvYWRfaWQYAiABKAkSDAoEbm9kZRgDIAEoCRIMCgRkYXRhGAQgASgMEhIKCndyaXR0ZW5fbXMYBSABKAMSEAoIcG9zaXRpb24YBiABKAkiOgoLTWlzc2luZ0xvZ3MSDAoEbm9kZRgBIAEoCRIOCgZyZWFzb24YAiABKAkSDQoFbmFtZXMYAyADKAkiHgoNTG9nc0ZvbGxvd2luZxINCgVhdF9tcxgBIAEoAyLAAQoRU2VhcmNoTG9nc1JlcXVlc3QSDQoFbmFtZXMYASADKAkSDAoEdGV4dBgCIAEoCRIVCgh1bnRpbF9tcxgDIAEoA0gAiAEBEjsKBmJlZm9yZRgEIAMoCzIrLmh5cGVyY29yZS52MS5TZWFyY2hMb2dzUmVxdWVzdC5CZWZvcmVFbnRyeRotCgtCZWZvcmVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAQ6AjgBQgsKCV91bnRpbF9tcyL/AQoSU2VhcmNoTG9nc1Jlc3BvbnNlEiYKBWxpbmVzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkZvdW5kTGluZRIqCgdtaXNzaW5nGAIgAygLMhkuaHlwZXJjb3JlLnYxLk1pc3NpbmdMb2dzEjoKBW9sZGVyGAMgAygLMisuaHlwZXJjb3JlLnYxLlNlYXJjaExvZ3NSZXNwb25zZS5PbGRlckVudHJ5EisKBnJlc3VtZRgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dSZXN1bXB0aW9uGiwKCk9sZGVyRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ASJJCglGb3VuZExpbmUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSEgoKd3JpdHRlbl9tcxgEIAEoAyJ7Cg5TY2FuTG9nUmVxdWVzdBITCgt3b3JrbG9hZF9pZBgBIAEoCRISCgpyZW1vdmVkX21zGAIgASgDEgwKBHRleHQYAyABKAkSFQoIdW50aWxfbXMYBCABKANIAIgBARIOCgZiZWZvcmUYBSABKARCCwoJX3VudGlsX21zIkgKD1NjYW5Mb2dSZXNwb25zZRIoCgVsaW5lcxgBIAMoCzIZLmh5cGVyY29yZS52MS5TY2FubmVkTGluZRILCgNlbmQYAiABKAQiPwoLU2Nhbm5lZExpbmUSDAoEdGV4dBgBIAEoCRISCgp3cml0dGVuX21zGAIgASgDEg4KBm9mZnNldBgDIAEoBCI9Cg9MaXN0TG9nc1JlcXVlc3QSFAoMYXBwbGljYXRpb25zGAEgAygJEhQKDHdvcmtsb2FkX2lkcxgCIAMoCSI3ChBMaXN0TG9nc1Jlc3BvbnNlEiMKBGxvZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuTm9kZUxvZyJsCgdOb2RlTG9nEhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBG5hbWUYAiABKAkSFgoOYXBwbGljYXRpb25faWQYAyABKAkSEgoKY3JlYXRlZF9tcxgEIAEoAxISCgpyZW1vdmVkX21zGAUgASgDMqIBCgpMb2dTZXJ2aWNlEkcKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZExvZ3NSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRMb2dzUmVzcG9uc2UwARJLCgZTZWFyY2gSHy5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1Jlc3BvbnNlMpwBCg5Ob2RlTG9nU2VydmljZRJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RMb2dzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0TG9nc1Jlc3BvbnNlEkMKBFNjYW4SHC5oeXBlcmNvcmUudjEuU2NhbkxvZ1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuU2NhbkxvZ1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.ReadLogsRequest
@@ -281,6 +281,224 @@ export const LogsFollowingSchema: GenMessage<LogsFollowing> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 6);
 
 /**
+ * @generated from message hypercore.v1.SearchLogsRequest
+ */
+export type SearchLogsRequest = Message<"hypercore.v1.SearchLogsRequest"> & {
+  /**
+   * Whose logs to search; see ReadLogsRequest.names.
+   *
+   * @generated from field: repeated string names = 1;
+   */
+  names: string[];
+
+  /**
+   * Literal text of at most 256 characters. Case and terminal escapes are ignored. Empty for all lines.
+   *
+   * @generated from field: string text = 2;
+   */
+  text: string;
+
+  /**
+   * Only lines written until this time, milliseconds since the epoch.
+   *
+   * @generated from field: optional int64 until_ms = 3;
+   */
+  untilMs?: bigint | undefined;
+
+  /**
+   * `older` of the previous page; empty for the first page. The other fields must stay the same.
+   *
+   * @generated from field: map<string, uint64> before = 4;
+   */
+  before: { [key: string]: bigint };
+};
+
+/**
+ * Describes the message hypercore.v1.SearchLogsRequest.
+ * Use `create(SearchLogsRequestSchema)` to create a new message.
+ */
+export const SearchLogsRequestSchema: GenMessage<SearchLogsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 7);
+
+/**
+ * @generated from message hypercore.v1.SearchLogsResponse
+ */
+export type SearchLogsResponse = Message<"hypercore.v1.SearchLogsResponse"> & {
+  /**
+   * At most 500 lines, oldest first.
+   *
+   * @generated from field: repeated hypercore.v1.FoundLine lines = 1;
+   */
+  lines: FoundLine[];
+
+  /**
+   * The nodes whose logs could not be searched. Later pages omit those logs too.
+   *
+   * @generated from field: repeated hypercore.v1.MissingLogs missing = 2;
+   */
+  missing: MissingLogs[];
+
+  /**
+   * Opaque value for SearchLogsRequest.before. Empty if no older line is left to search.
+   *
+   * @generated from field: map<string, uint64> older = 3;
+   */
+  older: { [key: string]: bigint };
+
+  /**
+   * With the first page: the value for ReadLogsRequest.resume that follows the logs from the end of the search.
+   *
+   * @generated from field: hypercore.v1.LogResumption resume = 4;
+   */
+  resume?: LogResumption | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.SearchLogsResponse.
+ * Use `create(SearchLogsResponseSchema)` to create a new message.
+ */
+export const SearchLogsResponseSchema: GenMessage<SearchLogsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 8);
+
+/**
+ * @generated from message hypercore.v1.FoundLine
+ */
+export type FoundLine = Message<"hypercore.v1.FoundLine"> & {
+  /**
+   * See LogLines.name.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Name of the node.
+   *
+   * @generated from field: string node = 2;
+   */
+  node: string;
+
+  /**
+   * The line without terminal escapes. Of a line of more than 10,000 characters, the part around the match.
+   *
+   * @generated from field: string text = 3;
+   */
+  text: string;
+
+  /**
+   * See LogLines.written_ms.
+   *
+   * @generated from field: int64 written_ms = 4;
+   */
+  writtenMs: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.FoundLine.
+ * Use `create(FoundLineSchema)` to create a new message.
+ */
+export const FoundLineSchema: GenMessage<FoundLine> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 9);
+
+/**
+ * Requests one page of the matching lines in the log of one container; see SearchLogsRequest.
+ *
+ * @generated from message hypercore.v1.ScanLogRequest
+ */
+export type ScanLogRequest = Message<"hypercore.v1.ScanLogRequest"> & {
+  /**
+   * @generated from field: string workload_id = 1;
+   */
+  workloadId: string;
+
+  /**
+   * See NodeLog.removed_ms.
+   *
+   * @generated from field: int64 removed_ms = 2;
+   */
+  removedMs: bigint;
+
+  /**
+   * @generated from field: string text = 3;
+   */
+  text: string;
+
+  /**
+   * @generated from field: optional int64 until_ms = 4;
+   */
+  untilMs?: bigint | undefined;
+
+  /**
+   * Byte offset at which the search ends, if the log is longer.
+   *
+   * @generated from field: uint64 before = 5;
+   */
+  before: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.ScanLogRequest.
+ * Use `create(ScanLogRequestSchema)` to create a new message.
+ */
+export const ScanLogRequestSchema: GenMessage<ScanLogRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 10);
+
+/**
+ * @generated from message hypercore.v1.ScanLogResponse
+ */
+export type ScanLogResponse = Message<"hypercore.v1.ScanLogResponse"> & {
+  /**
+   * Newest first. Older lines can match only if these fill a page.
+   *
+   * @generated from field: repeated hypercore.v1.ScannedLine lines = 1;
+   */
+  lines: ScannedLine[];
+
+  /**
+   * Byte offset at which the search has ended.
+   *
+   * @generated from field: uint64 end = 2;
+   */
+  end: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.ScanLogResponse.
+ * Use `create(ScanLogResponseSchema)` to create a new message.
+ */
+export const ScanLogResponseSchema: GenMessage<ScanLogResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 11);
+
+/**
+ * @generated from message hypercore.v1.ScannedLine
+ */
+export type ScannedLine = Message<"hypercore.v1.ScannedLine"> & {
+  /**
+   * @generated from field: string text = 1;
+   */
+  text: string;
+
+  /**
+   * @generated from field: int64 written_ms = 2;
+   */
+  writtenMs: bigint;
+
+  /**
+   * Byte offset of the start of the line.
+   *
+   * @generated from field: uint64 offset = 3;
+   */
+  offset: bigint;
+};
+
+/**
+ * Describes the message hypercore.v1.ScannedLine.
+ * Use `create(ScannedLineSchema)` to create a new message.
+ */
+export const ScannedLineSchema: GenMessage<ScannedLine> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 12);
+
+/**
  * Requests the container logs that belong to any of these applications or workloads.
  *
  * @generated from message hypercore.v1.ListLogsRequest
@@ -302,7 +520,7 @@ export type ListLogsRequest = Message<"hypercore.v1.ListLogsRequest"> & {
  * Use `create(ListLogsRequestSchema)` to create a new message.
  */
 export const ListLogsRequestSchema: GenMessage<ListLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 7);
+  messageDesc(file_hypercore_v1_log, 13);
 
 /**
  * @generated from message hypercore.v1.ListLogsResponse
@@ -319,7 +537,7 @@ export type ListLogsResponse = Message<"hypercore.v1.ListLogsResponse"> & {
  * Use `create(ListLogsResponseSchema)` to create a new message.
  */
 export const ListLogsResponseSchema: GenMessage<ListLogsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 8);
+  messageDesc(file_hypercore_v1_log, 14);
 
 /**
  * The log of one container. Times are milliseconds since the epoch.
@@ -367,7 +585,7 @@ export type NodeLog = Message<"hypercore.v1.NodeLog"> & {
  * Use `create(NodeLogSchema)` to create a new message.
  */
 export const NodeLogSchema: GenMessage<NodeLog> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 9);
+  messageDesc(file_hypercore_v1_log, 15);
 
 /**
  * The logs of applications, services and workloads, including the logs of containers that were replaced, moved or removed. Every node
@@ -389,11 +607,22 @@ export const LogService: GenService<{
     input: typeof ReadLogsRequestSchema;
     output: typeof ReadLogsResponseSchema;
   },
+  /**
+   * Returns the newest stored lines that contain a text, one page at a time. Each node searches its own logs.
+   * Fails with `not_found` for an unknown name.
+   *
+   * @generated from rpc hypercore.v1.LogService.Search
+   */
+  search: {
+    methodKind: "unary";
+    input: typeof SearchLogsRequestSchema;
+    output: typeof SearchLogsResponseSchema;
+  },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_log, 0);
 
 /**
- * Lists the logs on one node. Only for other nodes, which then read the logs with WorkloadService.StreamLogs.
+ * Lists and searches the logs on one node. Only for other nodes, which read the logs with WorkloadService.StreamLogs.
  *
  * @generated from service hypercore.v1.NodeLogService
  */
@@ -405,6 +634,14 @@ export const NodeLogService: GenService<{
     methodKind: "unary";
     input: typeof ListLogsRequestSchema;
     output: typeof ListLogsResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.NodeLogService.Scan
+   */
+  scan: {
+    methodKind: "unary";
+    input: typeof ScanLogRequestSchema;
+    output: typeof ScanLogResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_log, 1);
