@@ -22,20 +22,34 @@ Deno.test("the browser keeps a limited number of log lines", () => {
   assert.equal(log.lines[0].number, 6);
 });
 
-Deno.test("a progress bar is one line with its latest state, as in a terminal", () => {
+Deno.test("a carriage return hides no text", () => {
   const log = new LogLines();
-  const texts = () => log.lines.map(({ text }) => text);
-  for (let frame = 1; frame <= 3; frame++) log.add(encoder.encode(`frame=${frame}\r`), WEB);
-  assert.deepEqual(texts(), ["frame=3"]);
-  log.add(encoder.encode("frame=4\r\ndone\n10 %\r20 %\n"), WEB);
-  assert.deepEqual(texts(), ["frame=4", "done", "20 %"]);
+  for (const text of ["failed\r", "retrying\r", "\n\r10 %\r20 %\n"]) log.add(encoder.encode(text), WEB);
+  assert.deepEqual(log.lines.map(({ text }) => text), ["failed\nretrying", "10 %\n20 %"]);
 });
 
-Deno.test("the browser keeps only the end of a line without a line break", () => {
+Deno.test("endless output without a line break continues in new lines", () => {
   const log = new LogLines();
   for (let n = 0; n < 20; n++) log.add(encoder.encode(`${n}`.padEnd(MAX_LINE_LENGTH / 10, ".")), WEB);
-  assert.equal(log.lines[0].text.length, MAX_LINE_LENGTH);
-  assert.match(log.lines[0].text, /^10\.[^]*19\.+$/);
+  assert.equal(log.lines.length, 2);
+  assert.match(log.lines[1].text, /^11\.[^]*19\.+$/);
+});
+
+Deno.test("a search keeps the lines that match, also across chunks", () => {
+  const log = new LogLines("a.b");
+  for (const text of ["axb\nA.", "B\nc\n"]) log.add(encoder.encode(text), WEB);
+  assert.deepEqual(log.lines.map(({ text }) => text), ["A.B"]);
+});
+
+Deno.test("older lines displace the newest ones", () => {
+  const log = new LogLines();
+  log.add(encoder.encode(`${"line\n".repeat(MAX_LINES - 1)}newest\n`), WEB);
+  log.addOlder([{ ...WEB, text: "oldest" }]);
+  assert.deepEqual([log.lines.length, log.lines[0].text, log.lines.at(-1)!.text], [
+    MAX_LINES,
+    "oldest",
+    "line",
+  ]);
 });
 
 Deno.test("an incomplete line is continued only by its own container", () => {

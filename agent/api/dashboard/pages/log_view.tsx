@@ -1,34 +1,53 @@
 import type { ComponentChildren } from "preact";
-import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { MAX_SEARCH_LENGTH, searchPattern } from "../../../../runtime/lib/wording/log_text.ts";
 import type { Cluster } from "../cluster.ts";
-import { formatNames, formatTime } from "../format.ts";
+import { formatCount, formatNames, formatTime } from "../format.ts";
 import { Icon } from "../components/icon.tsx";
 import type { LogLine } from "./log_lines.ts";
 import { memo } from "../components/memo.ts";
-import { type LogQuery, useLog } from "./use_log.ts";
+import { type Log, type LogQuery, useLog } from "./use_log.ts";
 
 /** Maximum distance from the end of the log at which the view still follows new lines, in pixels. */
 const NEAR_END = 40;
+/** Pause in typing after which the nodes are asked to search, in milliseconds. */
+const TYPING_MS = 300;
 
 /**
  * Log of an application, a service or a workload, with a search field and further controls in `children`. Scrolls to new lines unless the
  * user has scrolled up.
  */
 export function LogView(
-  { cluster, children, ...query }: LogQuery & { cluster: Cluster; children?: ComponentChildren },
+  { cluster, children, ...query }: Omit<LogQuery, "text"> & {
+    cluster: Cluster;
+    children?: ComponentChildren;
+  },
 ) {
-  const { lines, missing, problem, status } = useLog(query, cluster);
   const [search, setSearch] = useState("");
+  const [text, setText] = useState("");
+  useEffect(() => {
+    const timer = setTimeout(() => setText(search), TYPING_MS);
+    return () => clearTimeout(timer);
+  }, [search]);
+  const log = useLog({ ...query, text }, cluster);
+  const { lines, missing, problem, status, hasOlder, formerFirst, isBrowsing } = log;
   const [isFollowing, setFollowing] = useState(true);
   const box = useRef<HTMLDivElement>(null);
-  const wanted = search.toLowerCase();
-  const shown = useMemo(
-    () => wanted === "" ? lines : lines.filter(({ text }) => text.toLowerCase().includes(wanted)),
-    [lines, wanted],
-  );
+  useEffect(() => setFollowing(true), [query.name, query.untilMs, text]);
   useLayoutEffect(() => {
-    if (isFollowing && box.current) box.current.scrollTop = box.current.scrollHeight;
-  }, [shown, isFollowing]);
+    if (!isBrowsing && isFollowing) box.current?.scrollTo(0, box.current.scrollHeight);
+  }, [lines, isFollowing]);
+  useLayoutEffect(() => {
+    if (formerFirst === undefined || box.current === null) return;
+    // Put the line that was the first in the middle, below the older lines.
+    const { top, height } = box.current.getBoundingClientRect();
+    const line = box.current.querySelectorAll(":scope > div").item(formerFirst);
+    if (line !== null) box.current.scrollTop += line.getBoundingClientRect().top - top - height / 2;
+  }, [lines]);
+  const showNewest = () => {
+    log.showNewest();
+    setFollowing(true);
+  };
   const scrolled = () => {
     if (box.current === null) return; // The scroll event can come after the user has left the page.
     const { scrollTop, scrollHeight, clientHeight } = box.current;
@@ -43,11 +62,6 @@ export function LogView(
     );
   }
   const today = new Date(cluster.agentTime(Date.now())).setHours(12, 0, 0, 0);
-  const empty = status === "loading"
-    ? "Loading…"
-    : query.untilMs
-    ? "No lines from that time."
-    : "No output yet.";
   return (
     <section class="log" id="log">
       <div class="tools">
@@ -58,14 +72,18 @@ export function LogView(
           <input
             type="search"
             placeholder="Search in the log"
+            maxLength={MAX_SEARCH_LENGTH}
             value={search}
             onInput={(event) => setSearch(event.currentTarget.value)}
           />
         </label>
         {children}
-        {wanted !== "" && <span class="count" role="status">{shown.length} lines</span>}
-        {!isFollowing && (
-          <button type="button" onClick={() => setFollowing(true)}>
+        {text !== "" && lines.length > 0 && (
+          <span class="count" role="status">{formatCount(lines.length, "line")}{hasOlder && " so far"}</span>
+        )}
+        {isBrowsing && <span class="count" role="status">Paused</span>}
+        {(!isFollowing || isBrowsing) && (
+          <button type="button" onClick={showNewest}>
             <Icon name="down" />
             Newest
           </button>
@@ -87,13 +105,31 @@ export function LogView(
         aria-label="Lines of the log"
         onScroll={scrolled}
       >
-        {shown.length === 0 && problem === "" && (
-          <p class="empty">{wanted === "" ? empty : `No line contains “${search}”.`}</p>
+        {hasOlder && (
+          <button type="button" class="more" disabled={status === "loading"} onClick={log.loadOlder}>
+            Load older lines
+          </button>
         )}
-        {shown.map((line) => <Line key={line.number} line={line} wanted={wanted} today={today} />)}
+        {lines.length === 0 && problem === "" && <p class="empty">{emptyText(log, { ...query, text })}</p>}
+        {lines.map((line) => <Line key={line.number} line={line} wanted={text} today={today} />)}
       </div>
     </section>
   );
+}
+
+/** Says why no line is shown. Claims nothing about the nodes that could not be asked. */
+function emptyText({ status, missing }: Log, { text, untilMs }: LogQuery): string {
+  if (status === "loading") return text === "" ? "Loading…" : "Searching…";
+  if (missing.length > 0) {
+    const nodes = formatNames(missing.map(({ node }) => node));
+    return text === ""
+      ? `The lines on ${nodes} could not be read.`
+      : `The search is incomplete: the lines on ${nodes} were not searched.`;
+  }
+  if (text !== "") {
+    return `No stored line ${untilMs === undefined ? "" : "until that time "}contains “${text}”.`;
+  }
+  return untilMs === undefined ? "No output yet." : "No lines from that time.";
 }
 
 /**
@@ -112,14 +148,9 @@ const Line = memo(
   },
 );
 
-/** Highlights all occurrences of `wanted` in `text`, ignoring case. `wanted` must be in lower case. */
-function marked(text: string, wanted: string) {
-  const parts = [];
-  const lower = text.toLowerCase();
-  let end = 0;
-  for (let at = lower.indexOf(wanted); at >= 0; at = lower.indexOf(wanted, end)) {
-    parts.push(text.slice(end, at), <mark key={at}>{text.slice(at, at + wanted.length)}</mark>);
-    end = at + wanted.length;
-  }
-  return [...parts, text.slice(end)];
+/** Highlights all occurrences of `wanted` in `text`, ignoring case. */
+function marked(text: string, wanted: string): ComponentChildren {
+  return text.split(searchPattern(wanted)).map((part, at) =>
+    at % 2 === 0 ? part : <mark key={at}>{part}</mark>
+  );
 }
