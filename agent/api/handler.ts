@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
+import type { DescMessage } from "@bufbuild/protobuf";
 import { Code, createConnectRouter, createContextValues } from "@connectrpc/connect";
 import {
   compressionGzip,
@@ -37,6 +38,7 @@ import { redactForReaders } from "./read_role.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { answerInLines, isPlainStream } from "./plain_streams.ts";
+import { requestFromJson } from "./request_json.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
 import { announceNodes } from "./tls/api_nodes.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
@@ -175,7 +177,7 @@ async function answer(
   if (wrong !== undefined) return refuse({ code: Code.InvalidArgument, ...wrong });
   const held = holdCall(auth, options.guard, principal);
   const ended = held && endWith(held, response);
-  const { body, refusal: unread } = await readBody(request);
+  const { body, refusal: unread } = await readBody(request, handler.method.input);
   if (unread !== undefined) return refuse(unread);
   const scope = tokenScope(principal, options.view, options.table.get(call!));
   const client = principal && { principal, host, scope };
@@ -274,10 +276,16 @@ function isPlainJson({ headers }: Request): boolean {
  * Parses the body of a plain JSON call (see {@linkcode isPlainJson}). For other content types, returns no body, because
  * the Connect library parses it.
  */
-async function readBody(request: Request): Promise<{ body?: unknown; refusal?: Refusal }> {
+async function readBody(
+  request: Request,
+  schema: DescMessage,
+): Promise<{ body?: unknown; refusal?: Refusal }> {
   if (!isPlainJson(request)) return {};
   try {
-    return { body: await readJson(request) };
+    const body = await readJson(request);
+    // The Connect library decodes the body again, but its errors do not say where a mistake is.
+    requestFromJson(schema, body);
+    return { body };
   } catch (error) {
     const { message } = error as Error;
     if (error instanceof TooLarge) return { refusal: { code: Code.ResourceExhausted, status: 413, message } };

@@ -5,7 +5,7 @@
  */
 
 import { Buffer } from "node:buffer";
-import { type DescService, fromJson, type JsonObject, toJson } from "@bufbuild/protobuf";
+import { type DescService, type JsonObject, toJson } from "@bufbuild/protobuf";
 import { type Context, Hono } from "hono";
 import {
   NodeSchema,
@@ -32,6 +32,7 @@ import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
 import { visibleTo } from "../read_role.ts";
+import { requestFromJson } from "../request_json.ts";
 import { type ScopeView, tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { download, upload, withStatus } from "./files.ts";
@@ -368,7 +369,7 @@ async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {
   const body = await readBody(c.req.raw);
   if (c.get("ended")?.aborted) throw new HttpError(401, ACCESS_LOST);
   try {
-    return fromJson(VmSpawnRequestSchema, parseStrictJson(body) as never, { ignoreUnknownFields: false });
+    return requestFromJson(VmSpawnRequestSchema, parseStrictJson(body));
   } catch (error) {
     throw new HttpError(400, `Cannot read the request body: ${reasonOf(error)}`);
   }
