@@ -1910,7 +1910,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.UsageService.Get": "Returns the totals of a period. A token with a scope gets only the usage of the names in its scope.",
   "hypercore.v1.UsageService.Export": "Returns the signed records behind the same totals, as one file that can be verified without the cluster.",
   "hypercore.v1.ExportUsageResponse.file": "Lines of canonical JSON, which `hypercore proof verify FILE` checks. See docs/reference/proofs.md.",
-  "hypercore.v1.GetUsageRequest.name": "Name of an application, or of a workload that belongs to no application. Empty for all.",
+  "hypercore.v1.GetUsageRequest.name": "Name of an application, or of a workload that belongs to no application, or a pattern such as \"acme-*\".\nEmpty for all.",
   "hypercore.v1.GetUsageRequest.since_ms": "Start of the period, in milliseconds since the epoch. It is rounded down to an hour. Zero means the start\nof the month, in UTC, in which the period ends.",
   "hypercore.v1.GetUsageRequest.until_ms": "End of the period, in milliseconds since the epoch. It is rounded up to an hour. Zero means now.",
   "hypercore.v1.GetUsageResponse.since_ms": "The period after rounding, in milliseconds since the epoch. It starts at most 90 days ago.",

@@ -66,6 +66,16 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
     ]);
   });
 
+  await t.step("a pattern selects a tenant's names, and does not widen a scope", async () => {
+    const file = `${n1.dataDir}/pattern.jsonl`;
+    await run(`usage acme-* --since 1d --export ${file}`);
+    assert.match(await run(`proof verify ${file}`), /^VALID.*^acme-shop /ms);
+    assert.doesNotMatch(await Deno.readTextFile(file), /blog/);
+    assert.deepEqual(await names(`acme-* ${token}`), ["acme-shop"]);
+    assert.match(await run(`usage blog-* ${token}`, 1), /the name must begin with "acme-"/);
+    assert.match(await run(`usage acme-*,blog ${token}`, 1), /not the name of an application/);
+  });
+
   await t.step("a bad name or period is rejected", async () => {
     assert.match(await run("usage acme-shop/web", 1), /not the name of an application/);
     assert.match(await run("usage --since 1h --until 2h", 1), /must start before it ends/);

@@ -22,7 +22,8 @@ import { type Period, UsageTotals } from "./totals.ts";
 const READ_MS = 300_000;
 /** The latest time that a request may name: the end of the year 9999, in milliseconds since the epoch. */
 const MAX_TIME_MS = Date.UTC(10_000, 0);
-const NAME = /^[A-Za-z0-9][\w.-]{0,127}$/;
+/** Matches a name, or a pattern such as `acme-*`. */
+const NAME = /^[A-Za-z0-9][\w.-]{0,127}(-\*)?$/;
 
 export interface ClusterUsageOptions {
   core: { nodes(): readonly KnownNode[] };
@@ -89,7 +90,8 @@ export class ClusterUsage {
   ): Promise<{ period: Period; gaps: UsageGap[] }> {
     const { client, owners, nowMs } = this.#options;
     if (name !== "" && !NAME.test(name)) {
-      const reason = "it is not the name of an application or of a single workload";
+      const reason =
+        'it is not the name of an application or of a single workload, or a pattern such as "shop-*"';
       throw new RuntimeError("invalid", `Cannot show the usage of "${name.slice(0, 128)}": ${reason}`);
     }
     const { sources, nodes } = await this.#survey(signal);

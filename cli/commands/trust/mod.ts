@@ -19,7 +19,10 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
   addProofCommands(program, io, finish);
   clientCommand(program, "usage")
     .description("show the running time, CPU, memory, volumes and traffic of each application in a period")
-    .argument("[app]", "name of an application or a single workload (default: all)")
+    .argument(
+      "[app]",
+      "name of an application or a single workload, or a pattern such as 'shop-*' (default: all)",
+    )
     .addOption(
       parsed(
         "--since <time>",

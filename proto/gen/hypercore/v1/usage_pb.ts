@@ -36,7 +36,8 @@ export const ExportUsageResponseSchema: GenMessage<ExportUsageResponse> = /*@__P
  */
 export type GetUsageRequest = Message<"hypercore.v1.GetUsageRequest"> & {
   /**
-   * Name of an application, or of a workload that belongs to no application. Empty for all.
+   * Name of an application, or of a workload that belongs to no application, or a pattern such as "acme-*".
+   * Empty for all.
    *
    * @generated from field: string name = 1;
    */
