@@ -6,6 +6,7 @@ import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { ownerOfResource } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
+import { isNeighbors, namesakesOf, ownersOfWorkload } from "../scheduling/apps/inventory/namesakes.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { repositoryPattern } from "../trust/policy/pattern.ts";
 import type { MethodRule } from "../rpc/access.ts";
@@ -13,10 +14,8 @@ import type { Grants, Principal } from "../rpc/principal.ts";
 import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";
 import { isWebPort } from "../spec/ports.ts";
-import { jobName, owningApplication } from "../spec/replica_name.ts";
+import { owningApplication } from "../spec/replica_name.ts";
 import { parseImage } from "../spec/mod.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
-import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 import { hasScopeSyntax, scopeCovers } from "../spec/scope_names.ts";
 
 /** Matches names that could be mistaken for the prefix of a workload id. */
@@ -106,12 +105,13 @@ class TokenScope implements Scope {
   }
 
   owns(name: string): boolean {
-    return this.covers(ownerOfResource(name)) && !this.#isNeighbors(name);
+    return this.covers(ownerOfResource(name)) &&
+      !isNeighbors(name, { scope: this.name, store: this.#view.apps });
   }
 
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
     if (this.owns(name)) {
-      for (const application of [ownerOfResource(name), ...this.#namesakeUsers(name)]) {
+      for (const application of [ownerOfResource(name), ...namesakesOf(name, this.#view.apps)]) {
         this.requireChangeable(application, { action: RESOURCE_ACTIONS[kind], name });
       }
       return;
@@ -156,39 +156,7 @@ class TokenScope implements Scope {
   }
 
   coversWorkload(name: string): boolean {
-    const { apps } = this.#view;
-    const id = /-run-([0-9a-f]{6})$/.exec(name)?.[1];
-    const owners = id === undefined
-      ? []
-      : [...apps.names].filter((application) =>
-        apps.releases(application).some(({ service }) =>
-          jobName({ application, service: service!.name }, id) === name
-        )
-      );
-    return (owners.length > 0 ? owners : [name.split("/")[0]]).every((each) => this.covers(each));
-  }
-
-  /**
-   * Reports whether a resource name that looks in scope really belongs to an application outside the scope.
-   * For example, `shop_billing_key` belongs to `shop-billing` if that application uses the name and `shop`
-   * does not. Such names arise when a Docker project named `shop_billing` is migrated.
-   */
-  #isNeighbors(name: string): boolean {
-    const users = this.#namesakeUsers(name);
-    return users.length > 0 && !users.some((each) => this.covers(each));
-  }
-
-  /**
-   * Returns the applications that use the volume, network or secret `name`, and whose own names match the
-   * start of `name`.
-   */
-  #namesakeUsers(name: string): string[] {
-    const { apps } = this.#view;
-    const words = name.slice(0, 128).toLowerCase().split(/[_.-]+/);
-    return words.map((_, at) => words.slice(0, at + 1).join("-")).filter((application) =>
-      apps.names.has(application) && application.startsWith(ownerOfResource(name)) &&
-      apps.releases(application).some(({ service }) => resourcesOf(service!.template!).includes(name))
-    );
+    return ownersOfWorkload(name, this.#view.apps).every((each) => this.covers(each));
   }
 
   get #rule(): string {
@@ -197,10 +165,6 @@ class TokenScope implements Scope {
     );
     return `must ${forms.join(", or ")}`;
   }
-}
-
-function resourcesOf(template: VmSpawnRequest): string[] {
-  return [...requestedVolumes(template), ...template.networks, ...requestedSecrets(template)];
 }
 
 const RESOURCE_ACTIONS = { volume: "mount", network: "join network", secret: "use secret" };

@@ -28,7 +28,10 @@ interface ClusterSubsystems {
   network: NetworkSubsystem;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
-  operations: { offsite: OffsiteBackups };
+  operations: {
+    offsite: Omit<OffsiteBackups, "backUpFor">;
+    tenantBackups: { backUp: OffsiteBackups["backUpFor"] };
+  };
 }
 
 /**
@@ -129,7 +132,8 @@ export class LaterSubsystems {
       this.#require("subsystems").scheduling.placement.eligibility.ofGroup(members, asked),
   };
   readonly offsite: OffsiteBackups = {
-    listBackups: (signal) => this.#require("subsystems").operations.offsite.listBackups(signal),
+    listBackups: (signal, scope) => this.#require("subsystems").operations.offsite.listBackups(signal, scope),
+    backUpFor: (scope, signal) => this.#require("subsystems").operations.tenantBackups.backUp(scope, signal),
     readContexts: (id, signal) => this.#require("subsystems").operations.offsite.readContexts(id, signal),
     openBackup: (volume, choice) => this.#require("subsystems").operations.offsite.openBackup(volume, choice),
   };

@@ -43,6 +43,7 @@ import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
 import type { Offsite } from "./offsite/offsite.ts";
+import type { TenantBackups } from "./offsite/tenant_backups.ts";
 import { openPurge } from "./purge/mod.ts";
 import { openRemoval } from "./removal/mod.ts";
 import { Settings } from "./settings/mod.ts";
@@ -91,7 +92,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
       ],
     }),
   );
-  const { offsite, deleteApplication } = stack.add(openOffsite({
+  const { offsite, deleteApplication, tenantBackups } = stack.add(openOffsite({
     config,
     nodeId,
     cluster,
@@ -221,7 +222,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     imageRecords,
     images,
     engine,
-    log,
+    network,
     grants,
   }));
   const { storage, scheduling } = options;
@@ -262,5 +263,5 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
   );
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
-  return { offsite };
+  return { offsite, tenantBackups };
 }

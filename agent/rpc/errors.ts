@@ -1,10 +1,17 @@
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
-import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import {
+  diskFull,
+  isDiskFull,
+  reasonOf,
+  RuntimeError,
+  type RuntimeErrorCode,
+} from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
 import { ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
+import { scopeOf } from "./principal.ts";
 
 const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   invalid: Code.InvalidArgument,
@@ -59,17 +66,32 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
  */
 export function translateErrors(log: Log): Interceptor {
   return (next) => async (request) => {
+    const translate = (error: unknown) => {
+      const isTenant = scopeOf({ values: request.contextValues }) !== undefined;
+      return toConnectError(isTenant ? withoutOffsiteTarget(error, log) : error, log);
+    };
     try {
       const response = await next(request);
       if (!response.stream) return response;
       return {
         ...response,
-        message: mapError(response.message, (error) => toConnectError(error, log)),
+        message: mapError(response.message, translate),
       };
     } catch (error) {
-      throw toConnectError(error, log);
+      throw translate(error);
     }
   };
+}
+
+/** Replaces an error of the offsite target, whose address only a client without a scope may learn, and logs it. */
+function withoutOffsiteTarget(error: unknown, log: Log): unknown {
+  if (tagOf(error) !== "offsite-target") return error;
+  log.warn("cannot use the offsite target for a token with a scope", { reason: reasonOf(error) });
+  return new RuntimeError(
+    "unavailable",
+    "Cannot use the offsite backups: their storage has reported an error, which is in the agent's log; " +
+      "repeat the command, or ask the cluster's administrator",
+  );
 }
 
 /**

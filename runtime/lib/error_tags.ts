@@ -41,6 +41,8 @@ const LATER_TAGS = [
   "untrusted-image",
   /** A spawn has failed although the workload's program had started, so the program may have written data. */
   "failed-after-start",
+  /** The offsite target cannot be used. The message can name its address. */
+  "offsite-target",
 ] as const;
 
 export type ErrorTag = keyof typeof WORDS_OF_0_4_0 | typeof LATER_TAGS[number];

@@ -34,6 +34,7 @@ const OF_NODES = [
   "NodeGrantService",
   "NodeLogService",
   "NodeProofService",
+  "NodePurgeService",
   "OffsiteNodeService",
   "UsageCopyService",
   "PeerService",

@@ -1,19 +1,28 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
 import { MAX_SCOPE_SECRETS } from "../../agent/cluster/secrets/mod.ts";
 import { SecretRecords } from "../../agent/cluster/secrets/secret_records.ts";
+import { MAX_STREAMS_PER_SCOPE } from "../../agent/cluster/state/scoped_events.ts";
 import type { Images } from "../../agent/storage/images/images.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { PurgeService } from "../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { BackupFileService } from "../../proto/gen/hypercore/v1/backup_files_pb.ts";
+import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Image } from "../../runtime/image/mod.ts";
-import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { startTarget } from "../support/offsite_targets.ts";
 import { until } from "../support/until.ts";
-import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
+import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const ADMIN = "the-token-in-the-data-dir";
 
@@ -33,11 +42,20 @@ function imageStore(stored: Map<string, Image>): Images {
 
 Deno.test("a scope is a tenant", async (t) => {
   const onN2 = new Map<string, Image>();
-  await using cluster = await startNodes(["n1", "n2", "n3"], (name) => ({
-    parts: { token: ADMIN, images: imageStore(name === "n2" ? onN2 : new Map()) },
-  }));
+  await using stack = new AsyncDisposableStack();
+  const dataDir = await Deno.makeTempDir({ prefix: "hc-tenants-" });
+  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  const ofN3 = { identity: memoryIdentity(), engine: new MemoryEngine() };
+  const imagesOfN2 = imageStore(onN2);
+  const cluster = stack.use(
+    await startNodes(["n1", "n2", "n3"], (name) => ({
+      config: name === "n3" ? { dataDir } : {},
+      parts: { token: ADMIN, images: name === "n2" ? imagesOfN2 : NO_IMAGES, ...name === "n3" && ofN3 },
+    })),
+  );
   const nodes = [...cluster.nodes];
   const [n1, n2, n3] = nodes;
+  ofN3.engine.onExec = withoutShell();
   for (const { engine } of nodes) engine.onExec = withoutShell();
   const as = (token: string) => ({ headers: { authorization: `Bearer ${token}` } });
   const run = async (token: string, line: string, expected = 0) => {
@@ -115,6 +133,21 @@ Deno.test("a scope is a tenant", async (t) => {
     assert.equal(ofWorkload.value.id, n1.running.cluster.core.replicas("acme-web")[0].workload.id);
   });
 
+  await t.step("it cannot use up the streams of events, even with several tokens", async () => {
+    const { events } = n1.running.cluster;
+    const end = new AbortController();
+    const watch = (token: string) =>
+      Array.fromAsync(
+        clientOf(n1, ClusterAdminService).watchCluster({}, { ...as(token), signal: end.signal }),
+      );
+    const readers = events.readers;
+    const open = Promise.allSettled([...Array(MAX_STREAMS_PER_SCOPE).fill(acme), zeta].map(watch));
+    await until("the streams are open", () => events.readers === readers + MAX_STREAMS_PER_SCOPE + 1);
+    await assert.rejects(watch(ci), /streams of events for this scope/);
+    end.abort();
+    await open;
+  });
+
   await t.step("it manages its own secrets, up to a limit", async () => {
     await run(zeta, "secret set zeta-web_key");
     for (const name of ["acme-web_key", "acme-unused", "acme_old"]) await run(acme, `secret set ${name}`);
@@ -184,6 +217,78 @@ Deno.test("a scope is a tenant", async (t) => {
     assert.deepEqual((await run(ci, "image list")).match(/(?<=internal\/)[^:]+/g), ["acme-web/web"]);
   });
 
+  await t.step("a neighbor that is down keeps a volume that looks like the tenant's", async () => {
+    const solo = await newToken("solo", "solo");
+    await deploy(ADMIN, "solo-eu", ["solo_eu_db"]);
+    await run(ADMIN, "down solo-eu");
+    await run(ADMIN, "volume create solo_eu_db-20260101-000000");
+    await run(ADMIN, "volume create solo_db");
+    assert.deepEqual((await run(solo, "volume list")).match(/solo\S+/g), ["solo_db"]);
+    for (const verb of ["export", "remove"]) {
+      assert.match(await run(solo, `volume ${verb} solo_eu_db`, 1), /with this token/);
+    }
+    await run(ADMIN, "remove --purge --scope solo --yes");
+    assert.deepEqual(
+      n1.running.volumeRecords.holders().map(({ name }) => name).filter((name) => name.startsWith("solo"))
+        .sort(),
+      ["solo_eu_db", "solo_eu_db-20260101-000000"],
+    );
+  });
+
+  await t.step(
+    "a purge deletes the scope's schedules, and keeps what a neighbor's schedule uses",
+    async () => {
+      const schedules = clientOf(n1, ScheduleService);
+      const schedule = (name: string, imageRef: string, volumes: string[] = []) => {
+        const mounts = volumes.map((source) => ({ type: "volume", source, target: "/data" }));
+        return schedules.create(
+          { cron: "0 3 1 1 *", request: { name, imageRef, memory: 64, mounts } },
+          as(ADMIN),
+        );
+      };
+      await run(ADMIN, "volume create cron-a_db");
+      await build(ADMIN, "cron-a/web:latest");
+      await schedule("cron-tidy", "web:1");
+      await schedule("dump", "web:1", ["cron-a_db"]);
+      await schedule("zeta-report", "hypercore.internal/cron-a/web", ["cron-a_db"]);
+      await deploy(ADMIN, "cron-b", ["zeta-archive"]);
+      const output = await run(ADMIN, "remove --purge --scope cron-* --yes", 1);
+      assert.match(output, /volume cron-a_db .* used by schedule "zeta-report"/);
+      assert.match(output, /build \S+cron-a\S+ cannot be deleted/);
+      assert.match(output, /volume zeta-archive .* used by the scope "zeta-\*"/);
+      assert.deepEqual((await run(ADMIN, "schedule list")).match(/cron-tidy|dump|zeta-report/g), [
+        "zeta-report",
+      ]);
+      assert(onN2.has("hypercore.internal/cron-a/web:latest"));
+      await run(ADMIN, "schedule remove zeta-report");
+      await run(ADMIN, "volume remove zeta-archive");
+    },
+  );
+
+  await t.step("a purge fails if a node cannot delete its builds", async () => {
+    const { remove } = imagesOfN2;
+    imagesOfN2.remove = () => Promise.reject(new RuntimeError("unavailable", "Cannot reach containerd"));
+    assert.match(
+      await run(ADMIN, "remove --purge --scope cron-* --yes", 1),
+      /Node n2 still has .*containerd/,
+    );
+    await assert.rejects(newToken("next", "cron-a"), /has not finished/);
+    imagesOfN2.remove = remove;
+    await run(ADMIN, "remove --purge --scope cron-* --yes");
+    assert(!onN2.has("hypercore.internal/cron-a/web:latest"));
+  });
+
+  await t.step("the purge of an application deletes its builds on all nodes", async () => {
+    for (const name of ["zeta-old/web", "zeta-old-eu/web"]) await build(zeta, name);
+    assert.match(
+      await run(ADMIN, "remove --purge zeta-old --yes"),
+      /build hypercore.internal\/zeta-old\/web/,
+    );
+    assert.deepEqual([...onN2.keys()].join().match(/zeta-old[^/]*/g), ["zeta-old-eu"]);
+    assert.deepEqual((await run(zeta, "image list")).match(/zeta-old[^/]*/g), ["zeta-old-eu"]);
+    await run(ADMIN, "remove --purge zeta-old-eu --yes");
+  });
+
   await t.step("a purge deletes nothing that the administrator has not confirmed", async () => {
     await run(acme, "spawn web:1 --name acme-job --memory 64 --node n2");
     const listed = await run(ADMIN, "remove --purge --scope acme,acme-*", 2);
@@ -219,7 +324,7 @@ Deno.test("a scope is a tenant", async (t) => {
 
   await t.step("the next owner of the names finds nothing", async () => {
     await run(ADMIN, "remove --purge --scope acme,acme-* --yes");
-    await until("n2 has only zeta's build", () => onN2.size === 1);
+    assert.deepEqual([...onN2.keys()], ["hypercore.internal/zeta-web/web:latest"]);
     const next = await newToken("acme", "acme,acme-*");
     for (
       const line of [
@@ -253,5 +358,91 @@ Deno.test("a scope is a tenant", async (t) => {
     assert.match(output, /volume acme_far .* because node n3 is down/);
     assert.doesNotMatch(await run(ADMIN, "secret list"), /acme/);
     await assert.rejects(newToken("next", "acme"), /has not finished/);
+  });
+
+  await t.step("the purge finishes once the node is back", async () => {
+    const { host, port } = n1.running.cluster.membership.self.address;
+    const machine = {
+      config: { dataDir },
+      cluster: { joins: [`${host}:${port}`] },
+      parts: { token: ADMIN, ...ofN3 },
+    };
+    nodes.push(...stack.use(await startNodes(["n3"], () => machine)).nodes);
+    await until(
+      "n3 is back",
+      () =>
+        nodes.every(({ running }) =>
+          running.cluster.core.nodes().filter(({ life, header }) => life === "live" && header).length === 3
+        ),
+    );
+    await untilRecordsAgree(nodes);
+    assert.match(await run(ADMIN, "remove --purge --scope acme,acme-* --yes"), /volume acme_far/);
+    assert.doesNotMatch(await run(await newToken("next", "acme"), "volume list"), /acme/);
+  });
+});
+
+Deno.test("the purge of a scope deletes a mirrored volume on all nodes", async () => {
+  await using shop = new MirroredShop();
+  const { holder, mirror, voter } = await shop.start();
+  const hasCopy = ({ dataDir }: TestNode) => existsSync(`${dataDir}/volumes/${VOLUME}`);
+  const purge = (scope: string) => clientOf(voter, PurgeService).purgeScope({ scope });
+  assert.deepEqual((await purge("shop-*")).remaining, []);
+  assert(hasCopy(holder) && hasCopy(mirror));
+  assert.deepEqual((await purge("shop")).remaining, []);
+  await until("no node has a copy", () => !shop.nodes.some(hasCopy));
+});
+
+Deno.test("a tenant on a single machine with an offsite target", async (t) => {
+  await using target = await startTarget("folder");
+  await using cluster = await startNodes(["n1"], () => ({ parts: { token: ADMIN } }));
+  const [node] = cluster.nodes;
+  node.engine.onExec = withoutShell();
+  const admin = { headers: { authorization: `Bearer ${ADMIN}` } };
+  const request = { name: "acme", role: "operate", scope: "acme", managesData: true };
+  const { token } = await clientOf(node, TokenService).create(request, admin);
+  const tenant = { headers: { authorization: `Bearer ${token}` } };
+  const [apps, offsite] = [clientOf(node, AppService), clientOf(node, OffsiteService)];
+  const deploy = async () => {
+    const mounts = [{ type: "volume", source: "acme_db", target: "/db" }];
+    const template = { imageRef: "web:1", memory: 64, health: { test: ["CMD", "true"] }, mounts };
+    await Array.fromAsync(
+      apps.deploy({ application: { name: "acme", services: [{ name: "web", template }] } }, admin),
+    );
+  };
+  const ofAcme = { application: "acme", offsite: true };
+  await deploy();
+  await Deno.mkdir(`${node.dataDir}/volumes/acme_db/data`, { recursive: true });
+  await Deno.writeTextFile(`${node.dataDir}/volumes/acme_db/data/rows`, "rows");
+  await offsite.set({ target: { url: target.url } }, admin);
+
+  await t.step("it backs up its application, but not twice in a row", async () => {
+    assert.deepEqual((await apps.backup(ofAcme, tenant)).moment!.volumes, ["acme_db"]);
+    await assert.rejects(apps.backup(ofAcme, tenant), /every 5 minutes/);
+  });
+
+  await t.step("it reads no offsite backup from before a purge of the application", async () => {
+    const [{ id }] = node.running.volumeRecords.holders("acme_db");
+    await Array.fromAsync(apps.remove({ application: "acme" }, admin));
+    await clientOf(node, PurgeService).purge({ application: "acme", volumeIds: [id] }, admin);
+    await assert.rejects(offsite.restore({ volume: "acme_db" }, tenant), /it has no offsite backup$/);
+    const files = clientOf(node, BackupFileService).list(
+      { source: "acme_db", path: "/", offsite: true },
+      tenant,
+    );
+    await assert.rejects(Array.fromAsync(files), /it has no offsite backup$/);
+    await deploy();
+    assert.deepEqual((await apps.listBackups(ofAcme, tenant)).moments, []);
+    await assert.rejects(apps.restore(ofAcme, tenant), /it has no offsite backup/);
+    assert.notDeepEqual((await apps.listBackups(ofAcme, admin)).moments, []);
+  });
+
+  await t.step("it does not learn the target's address from an error", async () => {
+    await Deno.remove(`${target.url}/config`);
+    const namesTarget = (error: Error) => error.message.includes(target.url);
+    await assert.rejects(apps.listBackups(ofAcme, admin), namesTarget);
+    await assert.rejects(
+      apps.listBackups(ofAcme, tenant),
+      /Cannot use the offsite backups: their storage [^/]+$/,
+    );
   });
 });

@@ -77,7 +77,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       using _slot = slots.take(slotHolder(context));
       const { volume, path } = locate(request, scopeOf(context));
       const { signal } = context;
-      const snapshot = await selectBackup({ volume, request, signal }, options);
+      const snapshot = await selectBackup({ volume, request, scope: scopeOf(context), signal }, options);
       checkPath({ volume: snapshot.volume, path, isRecursive: false }, {
         ...options,
         client: principalOf(context),
@@ -103,7 +103,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
         } inside this path is a separate volume; copy that volume and ${volume}:${path} separately`;
         throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
       }
-      const snapshot = await selectBackup({ volume, request, signal }, options);
+      const snapshot = await selectBackup({ volume, request, scope: scopeOf(context), signal }, options);
       checkPath({ volume: snapshot.volume, path, isRecursive: true }, {
         ...options,
         client: principalOf(context),
@@ -129,10 +129,15 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
  * backups on nodes. Throws `not-found`.
  */
 async function selectBackup(
-  { volume, request, signal }: { volume: string; request: BackupFilesRequest; signal: AbortSignal },
+  { volume, request, scope, signal }: {
+    volume: string;
+    request: BackupFilesRequest;
+    scope?: Scope;
+    signal: AbortSignal;
+  },
   { volumeRecords, backupRecords, restorer, offsite }: BackupFilesOptions,
 ): Promise<ReadableSnapshot> {
-  const choice = { atMs: Number(request.atMs) || undefined, signal };
+  const choice = { atMs: Number(request.atMs) || undefined, scope, signal };
   const ids = [volume, ...volumeRecords.registers(volume).map(({ id }) => id)];
   const isOnNodes = ids.some((id) => backupRecords.hasKey(id));
   const hasTarget = offsite.state() !== undefined;

@@ -124,12 +124,15 @@ export class Coordinator implements AsyncDisposable {
    * Makes an offsite backup of the cluster, after any backup in progress has finished. If some volumes are
    * too slow to be included, waits for a later periodic backup that includes them. If anything else is
    * missing, stores the incomplete backup and throws `failed`.
+   *
+   * The backup of a `tenant` (see `ClusterSnapshot.tenant`) does not postpone the next periodic backup.
    */
-  async backUp(signal?: AbortSignal): Promise<SavedCluster> {
+  async backUp(signal?: AbortSignal, tenant?: string): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
-    this.#requests++;
-    using _request = { [Symbol.dispose]: () => void this.#requests-- };
-    let attempt = await this.#tryOnce(scope.signal);
+    const requests = tenant === undefined ? 1 : 0;
+    this.#requests += requests;
+    using _request = { [Symbol.dispose]: () => void (this.#requests -= requests) };
+    let attempt = await this.#tryOnce(scope.signal, tenant);
     const first = attempt.number;
     for (;;) {
       try {
@@ -137,7 +140,7 @@ export class Coordinator implements AsyncDisposable {
         if (attempt.oldest >= first) return saved;
         // For some slow volumes, the offsite backup that just finished reuses snapshots from before the
         // caller's request. Make another backup, so that all data is at least as new as the request.
-        attempt = await this.#tryOnce(scope.signal);
+        attempt = await this.#tryOnce(scope.signal, tenant);
       } catch (error) {
         if (!(error instanceof LateVolumes)) throw error;
         while (this.#latest === attempt) {
@@ -187,11 +190,11 @@ export class Coordinator implements AsyncDisposable {
    * Runs a backup attempt after any attempt in progress. Returns the attempt once it has finished,
    * successfully or not.
    */
-  #tryOnce(signal: AbortSignal): Promise<Attempt> {
+  #tryOnce(signal: AbortSignal, tenant?: string): Promise<Attempt> {
     return this.#lock.run("", async () => {
       const number = (this.#latest?.number ?? 0) + 1;
       const oldest = Math.min(number, ...this.#pending.values());
-      const attempt = this.#latest = { number, oldest, saved: this.#attempt(number, signal) };
+      const attempt = this.#latest = { number, oldest, saved: this.#attempt(number, { tenant, signal }) };
       await attempt.saved.catch(() => {}); // the caller handles the error when it awaits `saved`
       return attempt;
     }, { signal });
@@ -218,12 +221,16 @@ export class Coordinator implements AsyncDisposable {
     }
   }
 
-  async #attempt(number: number, signal: AbortSignal): Promise<SavedCluster> {
+  async #attempt(
+    number: number,
+    { tenant, signal }: { tenant?: string; signal: AbortSignal },
+  ): Promise<SavedCluster> {
     const { dir, containerdNamespace, offsiteRecords, scheduleClock } = this.#options;
     offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
     const known = offsiteRecords.progress(settings.target);
     const beganMs = scheduleClock();
+    const schedule = tenant === undefined ? {} : { attemptAtMs: known.attemptAtMs, failures: known.failures };
     let progress = known;
     try {
       await using repository = await TargetRepository.open(settings.target, {
@@ -234,8 +241,14 @@ export class Coordinator implements AsyncDisposable {
       const part = duePart(known, beganMs);
       const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
       const pending = new Set(this.#pending.keys());
-      const isManual = this.#requests > 0;
-      const written = await backUpCluster(this.#options, { ...options, late: this.#late, pending, isManual });
+      const isManual = tenant === undefined && this.#requests > 0;
+      const written = await backUpCluster(this.#options, {
+        ...options,
+        late: this.#late,
+        pending,
+        isManual,
+        tenant,
+      });
       for (const name of pending.difference(written.pending)) this.#pending.delete(name);
       for (const name of written.pending.difference(pending)) this.#pending.set(name, number);
       progress = withCheck(withBackup(known, written), { damage: written.damage, part, nowMs: beganMs });
@@ -260,7 +273,13 @@ export class Coordinator implements AsyncDisposable {
       const damage = written.damage && await repository.check();
       progress = withCheck(progress, { damage, nowMs: beganMs });
       problem = damage === undefined ? lostSnapshots ?? problem : damageText(damage);
-      await this.#record(known, { ...progress, attemptAtMs: BigInt(beganMs), failures: 0, problem });
+      await this.#record(known, {
+        ...progress,
+        attemptAtMs: BigInt(beganMs),
+        failures: 0,
+        problem,
+        ...schedule,
+      });
       return written.saved;
     } catch (error) {
       signal.throwIfAborted();
@@ -270,6 +289,7 @@ export class Coordinator implements AsyncDisposable {
         attemptAtMs: BigInt(scheduleClock()),
         failures: known.failures + 1,
         problem,
+        ...schedule,
       });
       throw error;
     }
@@ -369,6 +389,7 @@ export interface ClusterBackupOptions {
   repairs: boolean;
   /** Whether a client has requested the backup. */
   isManual: boolean;
+  tenant?: string;
   /**
    * Lets the backup of an application continue in the background if it misses its deadline, and keeps that
    * backup's streams to the nodes open.
@@ -505,6 +526,7 @@ export async function backUpCluster(
     snapshots,
     label,
     isManual: options.isManual,
+    tenant: options.tenant,
     policy: settings,
   });
   const vanished = countVanished(before, knownLabel);
@@ -697,11 +719,12 @@ async function readEarlier(repository: TargetRepository, previous?: ClusterSnaps
 /** Writes the description of a backup. Returns its content, and its snapshot as a listing would show it, but without an id. */
 async function commit(
   content: MessageInitShape<typeof SavedClusterSchema>,
-  { repository, snapshots, label, isManual, policy }: {
+  { repository, snapshots, label, isManual, tenant, policy }: {
     repository: TargetRepository;
     snapshots: readonly Snapshot[];
     label: string;
     isManual: boolean;
+    tenant?: string;
     policy: RetentionPolicy;
   },
 ): Promise<{ saved: SavedCluster; description: Snapshot }> {
@@ -723,6 +746,7 @@ async function commit(
     atMs: Number(saved.atMs),
     isComplete: saved.problems.length === 0,
     isManual,
+    tenant,
     imageSnapshots: saved.images.map(({ snapshot }) => snapshot),
   };
   const describe = (retained: number): Snapshot => ({

@@ -42,3 +42,10 @@ export const MAX_LATE_TASKS = 4;
  * interval, up to this limit.
  */
 export const MAX_DEADLINE_MS = 43_200_000;
+/** Number of offsite backups that are kept of those that one scope has requested. Older ones expire. */
+export const MAX_TENANT_BACKUPS = 3;
+/**
+ * Minimum time between the offsite backups that one scope requests, in milliseconds, because each covers all
+ * applications. An earlier request gets `resource_exhausted`.
+ */
+export const TENANT_BACKUP_PAUSE_MS = 300_000;

@@ -36,7 +36,9 @@ import { OffsiteRecords } from "./offsite_records.ts";
 import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
 import { Recovery } from "./recovery.ts";
 import { allUnprotectedPaths } from "../../scheduling/apps/backups/unprotected_paths.ts";
+import { TenantBackups } from "./tenant_backups.ts";
 import { Uploader } from "./uploader.ts";
+import { NameOwners } from "../../trust/usage/owners.ts";
 import { rules } from "../../rpc/scope.ts";
 import { ownNewName, ownVolumeOrId } from "../../storage/volumes/volume_scope.ts";
 
@@ -67,7 +69,12 @@ export interface NodeOffsiteOptions {
  */
 export function openOffsite(
   options: NodeOffsiteOptions,
-): Feature & { offsite: Offsite; offsiteRecords: OffsiteRecords; deleteApplication: DeleteApplication } {
+): Feature & {
+  offsite: Offsite;
+  offsiteRecords: OffsiteRecords;
+  deleteApplication: DeleteApplication;
+  tenantBackups: TenantBackups;
+} {
   const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
     options;
   const { placer, scheduleClock, log } = options;
@@ -85,6 +92,7 @@ export function openOffsite(
     offsiteRecords,
     volumes,
     volumeRecords,
+    owners: new NameOwners(records),
     scheduleClock,
     signal,
   });
@@ -152,6 +160,7 @@ export function openOffsite(
   return {
     offsite,
     offsiteRecords,
+    tenantBackups: new TenantBackups(coordinator, nowMs),
     deleteApplication: async (deletion, signal) => {
       const to = coordinator.nodeId;
       if (to === nodeId) return await coordinator.deleteApplication(deletion, signal);

@@ -4,7 +4,7 @@ import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/manag
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import { nameWithTime, ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { BackedUpVolume } from "../../storage/backups/backup_records.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../spec/backup_plan.ts";
@@ -21,6 +21,8 @@ import { mirroringOf } from "./saved_mirroring.ts";
 import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { indexAsOf, type OffsiteBackup } from "../../storage/backups/catalog.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
+import type { Scope } from "../../rpc/scope.ts";
+import type { NameOwners } from "../../trust/usage/owners.ts";
 import { wantsImage } from "../../storage/volumes/core/mirroring.ts";
 
 export interface OffsiteOptions extends ResticNode {
@@ -30,6 +32,7 @@ export interface OffsiteOptions extends ResticNode {
   offsiteRecords: OffsiteRecords;
   volumes: Pick<NodeVolumes, "create" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders">;
+  owners: Pick<NameOwners, "ownedSinceMs">;
   /** Clock that decides when backups are due, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   /** Aborts when the agent stops. */
@@ -58,6 +61,8 @@ export interface OffsiteState {
  */
 export interface BackupChoice {
   atMs?: number;
+  /** Limits the choice to the backups that a token with this scope may read. */
+  scope?: Pick<Scope, "owns">;
   signal: AbortSignal;
 }
 
@@ -65,7 +70,7 @@ export interface BackupChoice {
  * Parameters for finding a backup among the restic snapshots of an offsite repository, which the caller has
  * already listed.
  */
-interface BackupSearch extends Pick<BackupChoice, "atMs"> {
+interface BackupSearch extends Pick<BackupChoice, "atMs" | "scope"> {
   repository: TargetRepository;
   snapshots: Snapshot[];
 }
@@ -169,7 +174,7 @@ export class Offsite {
   }
 
   /** Lists the offsite backups and their volumes. Implements `OffsiteBackups.listBackups`. */
-  async listBackups(signal: AbortSignal): Promise<OffsiteBackup[]> {
+  async listBackups(signal: AbortSignal, scope?: BackupChoice["scope"]): Promise<OffsiteBackup[]> {
     await using repository = await this.#openFor("list the offsite backups", signal);
     const snapshots = await repository.list();
     const names = new Map(snapshots.map((each) => [tagOf(each, "id"), tagOf(each, "volume")]));
@@ -178,7 +183,7 @@ export class Offsite {
       volumes: Array.from(
         volumesAtMs,
         ([id, atMs]) => ({ id, name: names.get(id) ?? id, atMs, hasImages: withImages.has(id) }),
-      ),
+      ).filter((volume) => this.#isReadable(volume, scope)),
     }));
   }
 
@@ -199,11 +204,14 @@ export class Offsite {
    */
   async restore(
     nameOrId: string,
-    { newName, atMs: wantedMs, client, signal }: BackupChoice & { newName?: string; client?: Principal },
+    { newName, atMs: wantedMs, client, scope, signal }: BackupChoice & {
+      newName?: string;
+      client?: Principal;
+    },
   ): Promise<{ name: string; atMs: number }> {
     const { volumes, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
-    const snapshots = await repository.list();
+    const snapshots = this.#readable(await repository.list(), scope);
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
     checkVolumeRole(volume.name, { verb: "restore", client });
     checkNewVolumeName(newName ?? "", client);
@@ -211,6 +219,7 @@ export class Offsite {
       repository,
       snapshots,
       atMs: wantedMs,
+      scope,
     });
     const isTaken = volumeRecords.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
@@ -222,12 +231,12 @@ export class Offsite {
    * Opens the backup of a volume for reading individual files. `nameOrId` is resolved as in {@linkcode
    * restore}. Throws like {@linkcode openBackup}.
    */
-  async openSnapshot(nameOrId: string, { atMs, signal }: BackupChoice): Promise<ReadableSnapshot> {
+  async openSnapshot(nameOrId: string, { atMs, scope, signal }: BackupChoice): Promise<ReadableSnapshot> {
     const { dir, containerdNamespace, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
-    const snapshots = await repository.list();
+    const snapshots = this.#readable(await repository.list(), scope);
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
-    const saved = await this.#findSaved(volume, { repository, snapshots, atMs });
+    const saved = await this.#findSaved(volume, { repository, snapshots, atMs, scope });
     return {
       id: saved.snapshot,
       volume: volume.name,
@@ -243,6 +252,23 @@ export class Offsite {
     };
   }
 
+  /** Reports whether a client may read the backup of a volume. A scope gets none of a name's former owner. */
+  #isReadable({ name, atMs }: { name: string; atMs: number }, scope: BackupChoice["scope"]): boolean {
+    if (scope === undefined) return true;
+    return scope.owns(name) && atMs > this.#options.owners.ownedSinceMs(ownerOfResource(name));
+  }
+
+  /** Returns the snapshots without those of the volumes of which a client may read no backup. */
+  #readable(snapshots: Snapshot[], scope: BackupChoice["scope"]): Snapshot[] {
+    if (scope === undefined) return snapshots;
+    const newestMs = new Map(backupsIn(snapshots).flatMap(({ volumesAtMs }) => [...volumesAtMs]));
+    return snapshots.filter((each) => {
+      const name = tagOf(each, "volume");
+      return name === undefined ||
+        this.#isReadable({ name, atMs: newestMs.get(tagOf(each, "id") ?? "") ?? 0 }, scope);
+    });
+  }
+
   #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
     return this.#openFor(`restore volume "${volume.slice(0, 128)}"`, signal);
   }
@@ -255,12 +281,13 @@ export class Offsite {
 
   async #findSaved(
     { id, name }: BackedUpVolume,
-    { repository, snapshots, atMs = Infinity }: BackupSearch,
+    { repository, snapshots, atMs = Infinity, scope }: BackupSearch,
   ): Promise<SavedVolume> {
     const own = snapshots.filter((snapshot) => tagOf(snapshot, "id") === id);
     const backups = backupsIn(snapshots)
       .filter((backup) => backup.volumesAtMs.has(id) && own.some((each) => isPartOf(each, backup)))
-      .map((backup) => ({ ...backup, atMs: backup.volumesAtMs.get(id)! }));
+      .map((backup) => ({ ...backup, atMs: backup.volumesAtMs.get(id)! }))
+      .filter((backup) => this.#isReadable({ name, atMs: backup.atMs }, scope));
     const backup = backups[indexAsOf(backups, atMs)];
     const saved = backup && (await repository.readCluster(backup.id)).volumes.find((each) => each.id === id);
     if (saved === undefined) {

@@ -9,7 +9,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { forwarded, principalOf } from "../../rpc/principal.ts";
+import { forwarded, principalOf, scopeOf } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import type { Coordinator } from "./coordinator.ts";
 import type { Offsite } from "./offsite.ts";
@@ -109,7 +109,11 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
     async restore({ volume, atMs, newName }, context) {
       const { signal } = context;
       const options = { atMs: Number(atMs) || undefined, newName: newName || undefined, signal };
-      const restored = await offsite.restore(volume, { ...options, client: principalOf(context) });
+      const restored = await offsite.restore(volume, {
+        ...options,
+        client: principalOf(context),
+        scope: scopeOf(context),
+      });
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
     async *recover(

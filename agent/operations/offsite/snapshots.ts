@@ -6,14 +6,19 @@
  * | `mark`, `generation=G`, `owner=ID` | none; the mark of the highest generation names the cluster that may write |
  * | `volume=NAME`, `id=ID`, `backup=G.N` | the files of a volume |
  * | `image=DIGEST`, `backup=G.N` | an image |
- * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `images=VOLUME_ID`…, `uses=ID`…, `needs=ID`…, `retained=N`, `incomplete`, `manual` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses`; it `needs` the snapshots of its images |
+ * | `cluster`, `backup=G.N`, `at=MS`, `data=VOLUME_ID@MS`…, `images=VOLUME_ID`…, `uses=ID`…, `needs=ID`…, `retained=N`, `incomplete`, `manual`, `tenant=ID` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses`; it `needs` the snapshots of its images |
  *
  * All but those of volumes also have `format=VERSION`.
  *
  * @module
  */
 import { isHash } from "../../storage/backups/repository.ts";
-import { retainedBackups, type RetentionPolicy } from "../../storage/backups/retention.ts";
+import {
+  MANUAL_RETENTION_MS,
+  retainedBackups,
+  type RetentionPolicy,
+} from "../../storage/backups/retention.ts";
+import { MAX_TENANT_BACKUPS } from "./limits.ts";
 
 /**
  * Value of restic's `--host` for all snapshots. Snapshots with another host in the same repository are
@@ -53,6 +58,8 @@ export interface ClusterSnapshot {
   isComplete: boolean;
   /** Whether a client requested the backup, rather than the schedule. */
   isManual: boolean;
+  /** Identifies the scope whose token requested the backup. Absent for all other backups. */
+  tenant?: string;
   /** Number of backups, including this one, that were retained when it was written; zero if unknown. */
   retained: number;
   /** Ids of the snapshots with the backup's images, or the short forms of these ids. */
@@ -115,6 +122,7 @@ export function clusterTags(
     `at=${atMs}`,
     ...isComplete ? [] : ["incomplete"],
     ...isManual ? ["manual"] : [],
+    ...backup.tenant === undefined ? [] : [`tenant=${backup.tenant}`],
     `retained=${retained}`,
     ...data,
     ...images,
@@ -131,6 +139,7 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
     atMs: Number(tagOf(snapshot, "at")),
     isComplete: !snapshot.tags.includes("incomplete"),
     isManual: snapshot.tags.includes("manual"),
+    tenant: tagOf(snapshot, "tenant"),
     retained: Number(tagOf(snapshot, "retained")) || 0,
     imageSnapshots: snapshot.tags.flatMap((tag) => /^needs=(.+)/.exec(tag)?.[1] ?? []),
     volumesAtMs: new Map(snapshot.tags.flatMap((tag) => {
@@ -185,13 +194,20 @@ export function intactIn(snapshots: readonly Snapshot[]): (backup: ClusterSnapsh
 
 /**
  * Returns the backups that a policy retains. The policy is applied to all backups, to the complete ones, and to
- * those that are also intact. So a backup is never displaced by one that may have less.
+ * those that are also intact. So a backup is never displaced by one that may have less. The backups that a
+ * tenant has requested displace only each other.
  */
 export function retainedIn(snapshots: readonly Snapshot[], policy: RetentionPolicy): ClusterSnapshot[] {
   const all = backupsIn(snapshots).toReversed();
   const complete = all.filter(({ isComplete }) => isComplete);
   const intact = complete.filter(intactIn(snapshots));
-  return [...new Set([all, complete, intact].flatMap((backups) => retainedBackups(backups, policy)))];
+  const retained = (backups: ClusterSnapshot[]) =>
+    [...Map.groupBy(backups, ({ tenant }) => tenant)].flatMap(([tenant, group]) =>
+      tenant === undefined
+        ? retainedBackups(group, policy)
+        : group.slice(0, MAX_TENANT_BACKUPS).filter(({ atMs }) => all[0].atMs - atMs <= MANUAL_RETENTION_MS)
+    );
+  return [...new Set([all, complete, intact].flatMap(retained))];
 }
 
 /** Returns the ids of the restic snapshots that no retained backup includes. */

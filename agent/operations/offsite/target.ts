@@ -98,5 +98,5 @@ export function targetError(
   code: RuntimeError["code"],
   { url, reason, cause }: { url: string; reason: string; cause?: unknown },
 ): RuntimeError {
-  return new RuntimeError(code, `Cannot use target "${url}": ${reason}`, { cause });
+  return new RuntimeError(code, `Cannot use target "${url}": ${reason}`, { cause, tag: "offsite-target" });
 }

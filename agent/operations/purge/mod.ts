@@ -5,32 +5,33 @@
  * deletes everything in a token scope.
  */
 
-import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { clientApi } from "../../rpc/access.ts";
+import { NodePurgeService, PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
+import { buildsOf } from "./builds.ts";
 import { fetchCurrentRecords } from "./current_records.ts";
 import { Purge } from "./purge.ts";
-import { deleteNodeRemains, type NodeRemainsOptions } from "./node_remains.ts";
+import { deleteLocalRemains } from "./node_remains.ts";
 import { ScopePurge, type ScopePurgeOptions } from "./scope_purge.ts";
-import { UnfinishedPurges } from "./unfinished_purges.ts";
 
 /** Opens the service that deletes the data of applications. */
-export function openPurge(options: ScopePurgeOptions & NodeRemainsOptions): Feature {
-  let deleting = Promise.resolve();
-  const stopListening = new UnfinishedPurges(options.records).listen((pattern, atMs) => {
-    deleting = deleting.then(() => deleteNodeRemains({ pattern, atMs }, options));
-  });
+export function openPurge(options: ScopePurgeOptions): Feature {
   return {
-    async [Symbol.asyncDispose]() {
-      stopListening();
-      await deleting;
-    },
+    peerApis: [peerApi(NodePurgeService, {
+      methods: {
+        async deleteRemains(request) {
+          await deleteLocalRemains(request, options);
+          return {};
+        },
+      },
+    })],
     clientApis: [clientApi(PurgeService, {
       methods: {
         async prepare({ application }, { signal }) {
           await fetchCurrentRecords(`purge "${application.slice(0, 64)}"`, { ...options, signal });
-          return {};
+          const unused = buildsOf(application, options).recorded.filter(({ isUsed }) => !isUsed);
+          return { builds: unused.map(({ name }) => name) };
         },
         purge: (request, context) =>
           new Purge(request, {

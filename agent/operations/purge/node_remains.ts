@@ -1,35 +1,86 @@
-/** Deletes what a purged scope has left on this node: the logs of removed workloads, and builds. */
+/** Deletes what a purge finds in no record: each node's copies of builds, and its logs of removed workloads. */
 
+import { type DeleteRemainsRequest, NodePurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { ownersOfWorkload } from "../../scheduling/apps/inventory/namesakes.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
-import { ownerOfImage } from "../../storage/images/built_images.ts";
-import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
+import { repositoryIn } from "./builds.ts";
 
 export interface NodeRemainsOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes" | "isMember">;
+  network: Pick<PeerNetwork, "client">;
+  apps: { store: Pick<AppStore, "names" | "releases"> };
   engine: Pick<ContainerEngine, "removeLogs">;
   images: Pick<Images, "list" | "remove">;
-  imageRecords: Pick<ImageRecords, "get">;
-  log: Log;
 }
 
-/** Deletes the remains of the names that match `pattern`, whose purge has finished at `atMs`. Logs failures. */
-export async function deleteNodeRemains(
-  { pattern, atMs }: { pattern: string; atMs: number },
-  { engine, images, imageRecords, log }: NodeRemainsOptions,
+type Remains = Omit<DeleteRemainsRequest, "$typeName">;
+
+/** Deletes the remains on all nodes that {@linkcode absentNodes} does not name. Returns a sentence for each failure. */
+export async function deleteRemains(
+  remains: Remains,
+  options: NodeRemainsOptions & { signal: AbortSignal },
+): Promise<string[]> {
+  const { nodeId, core, network, signal } = options;
+  const outdated = new Set(membersBelow(core, SCOPE_PURGE_LEVEL).map(({ id }) => id));
+  const nodes = core.nodes().filter(({ id, kind, life }) =>
+    id === nodeId || kind === "hypercore" && life === "live" && !outdated.has(id)
+  );
+  const results = await Promise.allSettled(
+    nodes.map(({ id }) =>
+      id === nodeId
+        ? deleteLocalRemains(remains, options)
+        : network.client(NodePurgeService, id).deleteRemains(remains, { signal })
+    ),
+  );
+  signal.throwIfAborted();
+  return results.flatMap((result, at) =>
+    result.status === "fulfilled"
+      ? []
+      : `Node ${nodes[at].name} still has ${remains.logs ? "logs or builds" : "builds"}. ${
+        reasonOf(result.reason)
+      }`
+  );
+}
+
+/** Returns a sentence for each member that cannot delete its remains now. `what` names the remains. */
+export function absentNodes(core: NodeRemainsOptions["core"], what: string): string[] {
+  const down = core.nodes().filter(({ id, kind, life }) =>
+    kind === "hypercore" && life !== "live" && core.isMember(id)
+  );
+  return [
+    ...down.map(({ name }) =>
+      `Node ${name} is down, and may have ${what}. Start it. If it is gone for good, ${adviseNodeLost(name)}.`
+    ),
+    ...membersBelow(core, SCOPE_PURGE_LEVEL).map(({ name }) =>
+      `Node ${name} cannot delete its ${what} until it is upgraded.`
+    ),
+  ];
+}
+
+/** Deletes the remains on this node. */
+export async function deleteLocalRemains(
+  { scope, keptRepositories, logs }: Remains,
+  { apps, engine, images }: NodeRemainsOptions,
 ): Promise<void> {
-  try {
-    await engine.removeLogs(({ name, createdMs }) =>
-      createdMs <= atMs && scopeCovers(pattern, name.split("/")[0])
+  if (logs) {
+    await engine.removeLogs(({ name }) =>
+      ownersOfWorkload(name, apps.store).every((owner) => scopeCovers(scope, owner))
     );
-    for (const { name } of await images.list()) {
-      const isOwn = scopeCovers(pattern, ownerOfImage(parseReference(name)) ?? "");
-      if (isOwn && imageRecords.get(name) === undefined) await images.remove(name);
-    }
-  } catch (error) {
-    log.warn("cannot delete the logs and builds of a purged scope", { pattern, reason: reasonOf(error) });
+  }
+  for (const { name } of await images.list()) {
+    const repository = repositoryIn(scope, name);
+    if (repository === undefined || keptRepositories.includes(repository)) continue;
+    await images.remove(name).catch((error) => {
+      if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
+    });
   }
 }

@@ -23,9 +23,12 @@ import { limitsTokens } from "../../spec/home/project_home.ts";
 import { isPurgeable } from "../../scheduling/apps/inventory/purgeable.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { ApplicationGrants } from "../grants/application_grants.ts";
 import type { DeleteApplication } from "../offsite/deletion.ts";
+import { buildsOf, repositoryIn } from "./builds.ts";
+import { absentNodes, deleteRemains, type NodeRemainsOptions } from "./node_remains.ts";
 import { fetchCurrentRecords, type RecordSources } from "./current_records.ts";
 import type { NameOwners } from "../../trust/usage/owners.ts";
 
@@ -37,23 +40,28 @@ const RELEASE_MS = 10_000;
 /** Delay between attempts to delete a volume that still appears to be in use, in milliseconds. */
 const RETRY_MS = 250;
 
-export interface PurgeOptions extends RecordSources {
-  nodeId: string;
-  core: RecordSources["core"] & Pick<ClusterCore, "list">;
+export interface PurgeOptions extends RecordSources, NodeRemainsOptions {
+  core: RecordSources["core"] & Pick<ClusterCore, "list" | "isMember">;
   recordSync: RecordSources["recordSync"] & Pick<RecordSync, "catchUpAll">;
   apps: Pick<Apps, "store" | "inventory" | "locks" | "calls">;
   registers: Pick<Registers, "records" | "publish">;
   backupRecords: Pick<BackupRecords, "hasKey">;
   repositories: Pick<VolumeRepositories, "removeAll">;
   folders: Pick<DirectoryRecords, "forget">;
-  schedules: Pick<ScheduleRecords, "remove">;
+  schedules: Pick<ScheduleRecords, "list" | "remove">;
+  imageRecords: Pick<ImageRecords, "list" | "remove">;
   secrets: Pick<SecretRecords, "remove">;
   deleteOffsite: DeleteApplication;
   grants: Pick<ApplicationGrants, "withdrawAll">;
   owners: Pick<NameOwners, "end">;
 }
 
-type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
+type Call = OnBehalf & {
+  client?: Principal;
+  /** Set if the caller deletes the builds itself. */
+  skipsBuilds?: boolean;
+  signal: AbortSignal;
+};
 
 /**
  * Deletes a removed application's data, for one call of `PurgeService.Purge`. The records that say what the
@@ -96,6 +104,7 @@ export class Purge {
       await this.#deleteSecrets(inventory);
       if (offsite) await this.#attempt(() => this.#deleteOffsite());
       if (this.#problems.length === 0) await this.#forget();
+      if (!this.#options.skipsBuilds) problems.push(...await this.#deleteBuilds());
       return { problems: [...problems, ...this.#problems], withdrawnGrants: grants };
     } finally {
       await lock.release(nodeId);
@@ -121,10 +130,12 @@ export class Purge {
       await this.#options.schedules.remove(id);
     }
     const externalVolumes = apps.store.folders(application).claims?.externalVolumes ?? [];
+    const keptIds = new Set(this.#options.schedules.list().map(({ id }) => id));
     // Find the application's scheduled jobs by their spawn requests rather than through their schedules. An
     // interrupted purge may already have deleted the schedules.
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
       if (!request?.job?.scheduleId || !isScheduleOf(request, { application, externalVolumes })) continue;
+      if (keptIds.has(request.job.scheduleId)) continue;
       await this.#attempt(() => apps.calls.stopReplica(id, { by }));
     }
   }
@@ -174,6 +185,28 @@ export class Purge {
         await this.#options.secrets.remove(name);
       }
     }
+  }
+
+  /**
+   * Deletes the agreed builds on all nodes, with the copies of builds that were removed earlier. The records are
+   * deleted last, so that a repeated purge finds the builds again. Returns a sentence for each node that may still
+   * have them.
+   */
+  async #deleteBuilds(): Promise<string[]> {
+    const { core, imageRecords } = this.#options;
+    const { application: scope, builds } = this.#request;
+    const { recorded, used } = buildsOf(scope, this.#options);
+    const agreed = recorded.filter(({ name, isUsed }) => !isUsed && builds.includes(name));
+    const others = recorded.filter((each) => !agreed.includes(each)).map(({ name }) =>
+      repositoryIn(scope, name)!
+    );
+    const problems = [
+      ...await deleteRemains({ scope, keptRepositories: [...used, ...others], logs: false }, this.#options),
+      ...agreed.length > 0 ? absentNodes(core, "builds") : [],
+    ];
+    if (problems.length > 0) return problems;
+    for (const { name } of agreed) await imageRecords.remove(name);
+    return [];
   }
 
   async #deleteOffsite(): Promise<void> {

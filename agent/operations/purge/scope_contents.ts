@@ -3,20 +3,20 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import type { InventoryVolume } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
 import { ownerByName, ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isNeighbors } from "../../scheduling/apps/inventory/namesakes.ts";
 import { OtherUsers } from "../../scheduling/apps/inventory/other_users.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { scopeCovers, scopesOverlap } from "../../spec/scope_names.ts";
-import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
+import { buildsOf } from "./builds.ts";
 
 export interface ContentSources {
   apps: Pick<Apps, "store" | "inventory">;
@@ -36,10 +36,12 @@ export interface ScopeContents {
   names: string[];
   /** The workloads that belong to no application and no schedule. */
   workloads: { id: string; name: string }[];
-  schedules: { id: string; name: string; application: string }[];
+  schedules: { id: string; name: string }[];
   volumes: InventoryVolume[];
   secrets: { name: string; otherUsers: string[] }[];
   builds: { name: string; otherUsers: string[] }[];
+  /** Reports whether the name of a volume or secret is in the scope. */
+  owns(name: string): boolean;
   /** Returns who outside the scope uses a volume, which may exist only in offsite backups. */
   usersOf(volume: { id: string; name: string }): string[];
 }
@@ -48,30 +50,41 @@ export interface ScopeContents {
 export function scopeContents(scope: string, sources: ContentSources): ScopeContents {
   const { apps: { store, inventory }, core } = sources;
   const covers = (name = "") => scopeCovers(scope, name);
-  const secrets = sources.secrets.list().filter(({ name }) => covers(ownerOfResource(name)));
+  const tokens = tokensOf(sources.records).filter((each) => each.scope !== "");
+  /** Returns the scopes of other tenants that include a name. */
+  const otherScopes = (name: string) =>
+    covers(name)
+      ? []
+      : [...new Set(tokens.map((each) => each.scope))].filter((each) => scopeCovers(each, name));
+  const owns = (name: string) => covers(ownerOfResource(name)) && !isNeighbors(name, { scope, store });
+  const secrets = sources.secrets.list().filter(({ name }) => owns(name));
   const owners = [...sources.registers.records.registers(), ...secrets].map(({ name }) =>
     ownerOfResource(name)
   );
   const names = [...new Set([...store.knownNames(), ...owners])].filter(covers).sort();
-  const inventories = names.map((application) => ({ application, ...inventory.of(application) }));
-  const schedules = inventories.flatMap(({ application, schedules }) =>
-    schedules.map(({ id, name }) => ({ id, name, application }))
+  const inventories = names.map((application) => inventory.of(application));
+  const ofApplications = new Set(inventories.flatMap(({ schedules }) => schedules.map(({ id }) => id)));
+  const allSchedules = sources.schedules.list();
+  const schedules = allSchedules.map(({ id, request: { name } }) => ({ id, name })).filter(({ id, name }) =>
+    covers(name) || ofApplications.has(id) && otherScopes(name).length === 0
   );
+  const isSchedule = (id = "") => allSchedules.some((each) => each.id === id);
   const isOwnSchedule = (id = "") => schedules.some((each) => each.id === id);
   const [own, foreign] = partition(
     core.list(),
     ({ workload: { sourceRequest: request } }) =>
-      request?.job?.scheduleId
-        ? isOwnSchedule(request.job.scheduleId)
+      isSchedule(request?.job?.scheduleId)
+        ? isOwnSchedule(request!.job!.scheduleId)
         : covers(request && (owningApplication(request) ?? request.name)),
   );
   const workloads = new Map(
     own.flatMap(({ workload: { id, sourceRequest: request } }) =>
-      owningApplication(request!) || request!.job?.scheduleId
+      owningApplication(request!) || isSchedule(request!.job?.scheduleId)
         ? []
         : [[id, { id, name: request!.name }] as const]
     ),
   );
+  const foreignSchedules = allSchedules.filter(({ id }) => !isOwnSchedule(id));
   const others = new OtherUsers({
     store: {
       names: new Set([...store.names].filter((name) => !covers(name))),
@@ -79,7 +92,7 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
       releases: (name) => store.releases(name),
     },
     core: { list: () => foreign },
-    schedules: sources.schedules.list().filter(({ id }) => !isOwnSchedule(id)),
+    schedules: foreignSchedules,
   });
   const unrecorded = inventories.at(0)?.unrecordedApplications.filter((name) => !covers(name))
     .map((name) =>
@@ -87,22 +100,24 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
     ) ?? [];
   const usersOf = (volume: { id: string; name: string }) => [
     ...others.ofVolume(volume, { except: "", directories: [] }),
+    ...otherScopes(ownerOfResource(volume.name)).map((each) => `the scope "${each}"`),
     ...unrecorded,
   ];
   const declared = new Set(
     inventories.flatMap(({ volumes }) => volumes.filter(({ isOwned }) => isOwned).map(({ id }) => id)),
   );
-  const volumes = inventory.volumesWhere(({ id, name }) =>
-    covers(ownerOfResource(name)) || declared.has(id) || workloads.has(ownerByName(name))
+  // A volume with a name outside the scope is left to the others who use it.
+  const volumes = inventory.volumesWhere((volume) =>
+    owns(volume.name) || workloads.has(ownerByName(volume.name)) ||
+    declared.has(volume.id) && others.ofVolume(volume, { except: "", directories: [] }).length === 0
   );
-  const foreignImages = [
-    ...foreign.map(({ workload }) => workload.sourceRequest),
-    ...[...store.names].filter((name) => !covers(name)).flatMap((name) => store.releases(name)).map((
-      { service },
-    ) => service!.template),
-  ].flatMap((request) => request?.imageRef ? parseReference(request.imageRef).name : []);
+  const builds = buildsOf(scope, {
+    ...sources,
+    core: { list: () => foreign },
+    schedules: { list: () => foreignSchedules },
+  });
   return {
-    tokens: tokensOf(sources.records).filter((each) => each.scope !== "" && scopesOverlap(each.scope, scope)),
+    tokens: tokens.filter((each) => scopesOverlap(each.scope, scope)),
     names,
     workloads: [...workloads.values()],
     schedules,
@@ -111,11 +126,11 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
       name,
       otherUsers: [...others.ofSecret(name, { except: "" }), ...unrecorded],
     })),
-    builds: sources.imageRecords.list().filter(({ name }) => covers(ownerOfImage(parseReference(name))))
-      .map(({ name }) => ({
-        name,
-        otherUsers: foreignImages.includes(name) ? ["a workload outside the scope"] : [],
-      })),
+    builds: builds.recorded.map(({ name, isUsed }) => ({
+      name,
+      otherUsers: isUsed ? ["a workload or schedule outside the scope"] : [],
+    })),
+    owns,
     usersOf,
   };
 }

@@ -11,28 +11,24 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/state/core/upgrades.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import { refusal } from "../../scheduling/apps/check_application.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
-import { adviseNodeLost } from "../../spec/advice.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
-import { hasScopeSyntax, scopeCovers, scopeKey } from "../../spec/scope_names.ts";
+import { hasScopeSyntax, scopeKey } from "../../spec/scope_names.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { OffsiteBackups } from "../../storage/backups/restorer.ts";
-import type { ImageRecords } from "../../storage/images/image_records.ts";
+import { buildsOf } from "./builds.ts";
 import { fetchCurrentRecords } from "./current_records.ts";
+import { absentNodes, deleteRemains } from "./node_remains.ts";
 import { deleteVolume, Purge, type PurgeOptions } from "./purge.ts";
 import { type ContentSources, type ScopeContents, scopeContents } from "./scope_contents.ts";
 import { UnfinishedPurges } from "./unfinished_purges.ts";
 
 export type ScopePurgeOptions = PurgeOptions & ContentSources & {
   apps: Pick<Apps, "remove">;
-  core: Pick<ClusterCore, "isMember">;
   records: RecordStore;
   backupRecords: Pick<BackupRecords, "hasOffsiteTarget">;
-  imageRecords: Pick<ImageRecords, "remove">;
   offsite: Pick<OffsiteBackups, "listBackups">;
 };
 
@@ -79,6 +75,8 @@ export class ScopePurge {
         `the token "${neighbor.name}" has the overlapping scope "${neighbor.scope}"; ${remedy}`,
       );
     }
+    // A node that returns during the purge may have missed a part of it.
+    const absent = absentNodes(this.#options.core, "logs and builds");
     const possible = [...this.#parts(contents), ...this.#lastParts(contents)].filter(({ obstacle }) =>
       obstacle === undefined
     );
@@ -98,7 +96,8 @@ export class ScopePurge {
     const left = scopeContents(scope, this.#options);
     const undeleted = this.#parts(left).filter(({ obstacle }) => obstacle === undefined)
       .map(({ what }) => `The ${what} still exists.`);
-    const remaining = [...this.#problems.length > 0 ? this.#problems : undeleted, ...this.#obstacles(left)];
+    const failed = this.#problems.length > 0 ? this.#problems : undeleted;
+    const remaining = [...new Set([...failed, ...this.#obstacles(left), ...absent])];
     if (remaining.length === 0) {
       await owners.end(scope);
       await unfinished.finish(scope);
@@ -124,9 +123,9 @@ export class ScopePurge {
         what: `workload ${name}`,
         delete: () => apps.calls.stopReplica(id, { by }),
       })),
-      ...schedules.map(({ id, name, application }) => ({
+      ...schedules.map(({ id, name }) => ({
         what: `schedule ${name || id}`,
-        delete: () => this.#purge(application, { scheduleIds: [id] }),
+        delete: () => this.#deleteSchedule(id),
       })),
       ...volumes.map((volume) => ({
         what: volume.node ? `volume ${volume.name} and its backups` : `backup history of ${volume.name}`,
@@ -151,19 +150,33 @@ export class ScopePurge {
     const forget = async () => {
       for (const name of contents.names) await this.#purge(name, {});
     };
+    const clearNodes = async () => {
+      const keptRepositories = buildsOf(this.#scope, this.#options).used;
+      const remains = { scope: this.#scope, keptRepositories, logs: true };
+      this.#problems.push(...await deleteRemains(remains, this.#options));
+    };
     const offsite = { what: "data in all offsite backups", delete: () => this.#deleteOffsite(contents) };
     return [
       ...this.#options.backupRecords.hasOffsiteTarget ? [offsite] : [],
-      { what: "logs, settings and grants", delete: forget },
+      { what: "settings and grants", delete: forget },
+      { what: "logs and copies of builds on all nodes", delete: clearNodes },
     ];
   }
 
-  async #deleteOffsite({ names, volumes, usersOf }: ScopeContents): Promise<void> {
+  async #deleteSchedule(scheduleId: string): Promise<void> {
+    const { schedules, core, apps, by } = this.#options;
+    await schedules.remove(scheduleId);
+    for (const { workload: { id, sourceRequest } } of core.list()) {
+      if (sourceRequest?.job?.scheduleId === scheduleId) await apps.calls.stopReplica(id, { by });
+    }
+  }
+
+  async #deleteOffsite({ names, volumes, owns, usersOf }: ScopeContents): Promise<void> {
     const { offsite, registers, deleteOffsite, signal } = this.#options;
     const backups = await offsite.listBackups(signal);
     const saved = new Map(backups.flatMap((each) => each.volumes).map((each) => [each.id, each]));
     const own = [...saved.values()].filter(({ id, name }) =>
-      scopeCovers(this.#scope, ownerOfResource(name)) || volumes.some((each) => each.id === id)
+      owns(name) || volumes.some((each) => each.id === id)
     );
     const volumeIds: string[] = [];
     for (const volume of own) {
@@ -179,32 +192,21 @@ export class ScopePurge {
   }
 
   /** Purges the records of an application, and the given parts of it. */
-  async #purge(application: string, parts: { scheduleIds?: string[]; offsite?: boolean }): Promise<void> {
+  async #purge(application: string, parts: { offsite?: boolean }): Promise<void> {
     if (!isWorkloadName(application)) return;
     const request = create(PurgeRequestSchema, { application, ...parts });
-    const { problems } = await new Purge(request, { ...this.#options, client: principalOf(this.#context) })
-      .run();
+    const options = { ...this.#options, client: principalOf(this.#context), skipsBuilds: true };
+    const { problems } = await new Purge(request, options).run();
     this.#problems.push(...problems);
   }
 
   /** Returns a sentence for everything that keeps the purge from finishing. */
   #obstacles(contents: ScopeContents): string[] {
-    const { core } = this.#options;
-    const down = core.nodes().filter(({ id, kind, life }) =>
-      kind === "hypercore" && life !== "live" && core.isMember(id)
-    );
     return [
       ...this.#parts(contents).flatMap(({ what, obstacle }) =>
         obstacle ? `The ${what} cannot be deleted, because ${obstacle}.` : []
       ),
-      ...down.map(({ name }) =>
-        `Node ${name} is down, and may have logs and builds. Start it. If it is gone for good, ${
-          adviseNodeLost(name)
-        }.`
-      ),
-      ...membersBelow(core, SCOPE_PURGE_LEVEL).map(({ name }) =>
-        `Node ${name} cannot delete its logs and builds until it is upgraded.`
-      ),
+      ...absentNodes(this.#options.core, "logs and builds"),
     ];
   }
 

@@ -3,7 +3,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 /** Key prefix of the records. A pattern follows, with `+` in place of `*`, which a key cannot contain. */
 const PREFIX = "scope-purge/";
 
-type Store = Pick<RecordStore, "list" | "put" | "remove" | "listen">;
+type Store = Pick<RecordStore, "list" | "put" | "remove">;
 
 /** The scopes whose purge has begun and not finished. Their next owner could still find data of the former one. */
 export class UnfinishedPurges {
@@ -24,13 +24,6 @@ export class UnfinishedPurges {
 
   async finish(scope: string): Promise<void> {
     for (const key of keysOf(scope)) await this.#records.remove(key);
-  }
-
-  /** Calls `finished` whenever any node has finished a purge. Returns a function that removes the listener. */
-  listen(finished: (pattern: string, atMs: number) => void): () => void {
-    return this.#records.listen(PREFIX, ({ key, value, atMs }) => {
-      if (value === undefined) finished(patternOf(key), atMs);
-    });
   }
 }
 

@@ -2,6 +2,7 @@ import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import type { Scope } from "../../rpc/scope.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
@@ -43,11 +44,16 @@ export interface RestoreOptions {
  * `not-found` if no target is set.
  */
 export interface OffsiteBackups {
-  /** Returns the offsite backups, oldest first. */
-  listBackups(signal: AbortSignal): Promise<OffsiteBackup[]>;
+  /** Returns the offsite backups, oldest first. With `scope`, they have only the volumes that the scope may read. */
+  listBackups(signal: AbortSignal, scope?: Pick<Scope, "owns">): Promise<OffsiteBackup[]>;
   /** Returns the metadata (node and images) that an offsite backup has recorded, by volume id. */
   readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>>;
   openBackup: Restorer["open"];
+  /**
+   * Backs up a single machine for a token with this scope. Throws `exhausted` if the scope has just done so.
+   * Returns the error of a failed or incomplete backup, which may still have the scope's volumes.
+   */
+  backUpFor(scope: string, signal: AbortSignal): Promise<Error | undefined>;
 }
 
 /** A volume that was created from a backup. */

@@ -29,6 +29,9 @@ import { deletedRows } from "./rows.ts";
 
 type PurgeOptions = ClientOptions & { purge?: true; offsite?: true; force?: true; grace?: number };
 
+/** A purge, with the builds that it lists and deletes. */
+type BuildsCommand = PurgeCommand & { options: PurgeOptions; builds: string[] };
+
 /** An application's inventory of data, and the plan for purging it. */
 interface Survey {
   inventory: Inventory;
@@ -41,14 +44,14 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
   const api = connectApi(options, io);
   const command = { application, action: `Cannot purge "${application}"`, api, options, io };
   await awaitDeployments(command);
-  await fetchRecords(command);
+  const builds = await fetchRecords(command);
   const agreed = await survey(command);
   if (options.offsite && !agreed.inventory.hasOffsiteTarget) {
     throw new UsageError(`${command.action}: the cluster has no offsite backups; leave out --offsite`);
   }
-  const hasWork = await confirm(agreed, { ...command, options });
+  const hasWork = await confirm(agreed, { ...command, options, builds });
   if (agreed.inventory.isDeployed) await removeDeployment(command, options);
-  const { problems, withdrawnGrants, plan } = await deleteAgreed(agreed, { ...command, options });
+  const { problems, withdrawnGrants, plan } = await deleteAgreed(agreed, { ...command, options, builds });
   const left = await survey(command);
   const postponed = [...new Set([...plan.postponed, ...left.plan.postponed])];
   const remaining = problems.length > 0
@@ -102,10 +105,13 @@ async function awaitDeployments(command: PurgeCommand): Promise<void> {
 
 /**
  * Has the connected node fetch the latest records, so that it knows who uses the data now. Throws if the node
- * is cut off from the others.
+ * is cut off from the others. Returns the application's builds that nothing else uses.
  */
-async function fetchRecords({ application, action, api }: PurgeCommand): Promise<void> {
-  await api.client(PurgeService).prepare({ application }, { timeoutMs: 0 }).catch(api.failure(action));
+async function fetchRecords({ application, action, api }: PurgeCommand): Promise<string[]> {
+  const { builds } = await api.client(PurgeService).prepare({ application }, { timeoutMs: 0 }).catch(
+    api.failure(action),
+  );
+  return builds;
 }
 
 async function survey(command: PurgeCommand): Promise<Survey> {
@@ -146,7 +152,7 @@ async function findLastUsers(
  * Lists what will be deleted and what will be kept, and asks for confirmation. Returns false without asking
  * if there is nothing to delete.
  */
-async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOptions }): Promise<boolean> {
+async function confirm(found: Survey, command: BuildsCommand): Promise<boolean> {
   const { application, action, api, options, io } = command;
   const sized = [];
   for (const name of new Set(found.plan.volumes.map(({ name }) => name))) {
@@ -156,6 +162,7 @@ async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOp
   }
   const rows = [
     ...deletedRows(found, sized),
+    ...command.builds.map((name) => [`build ${name}`, "", ""]),
     ...options.offsite ? [["its data in all offsite backups", "", ""]] : [],
   ];
   if (rows.length === 0) return false;
@@ -203,7 +210,7 @@ async function removeDeployment(
  */
 async function deleteAgreed(
   agreed: Survey,
-  command: PurgeCommand & { options: PurgeOptions },
+  command: BuildsCommand,
 ): Promise<{ problems: string[]; withdrawnGrants: string[]; plan: PurgePlan }> {
   const { application, action, api, options, io } = command;
   await fetchRecords(command);
@@ -223,6 +230,7 @@ async function deleteAgreed(
     volumeIds: plan.volumes.map(({ id }) => id),
     secrets: plan.secrets,
     scheduleIds: inventory.schedules.map(({ id }) => id),
+    builds: command.builds,
     offsite: options.offsite,
     isNodeCleared: plan.clearsNode && problems.length === 0,
   }, interrupt.callOptions).catch(api.failure(action, interrupt));

@@ -1,9 +1,14 @@
 import { create } from "@bufbuild/protobuf";
 import { type BackupContext, BackupContextSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { ownerByName, setAsideFrom } from "../../../../runtime/volumes/names.ts";
+import type { Scope } from "../../../rpc/scope.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
-import { offsiteRestorePoints, restorePointsOf } from "../../../storage/backups/catalog.ts";
+import {
+  offsiteRestorePoints,
+  type RestorePoint,
+  restorePointsOf,
+} from "../../../storage/backups/catalog.ts";
 import type { OffsiteBackups } from "../../../storage/backups/restorer.ts";
 import { type UnreachableBackup, unreachableBackups } from "../../../storage/backups/unreachable_backups.ts";
 import type { VolumeRepositories } from "../../../storage/backups/volume_repositories.ts";
@@ -11,6 +16,7 @@ import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../../workloads/manager.ts";
 import type { AppStore } from "../app_store.ts";
 import type { AppVolumes, UsedVolume } from "../app_volumes.ts";
+import { refusal } from "../check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "./data_images.ts";
@@ -28,7 +34,7 @@ export interface RestorePointsOptions {
   volumeRecords: Pick<VolumeRecords, "holders">;
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: Pick<BackupRecords, "places">;
-  offsite: Pick<OffsiteBackups, "listBackups" | "readContexts">;
+  offsite: Pick<OffsiteBackups, "listBackups" | "readContexts" | "backUpFor">;
 }
 
 /** A time to which an application can be restored. */
@@ -67,6 +73,8 @@ export interface ListedRestorePoints {
  */
 export interface Source {
   isOffsite: boolean;
+  /** The scope of the client's token. It sees no offsite backups of a name's former owner. */
+  scope?: Scope;
   signal: AbortSignal;
 }
 
@@ -115,7 +123,7 @@ export class RestorePoints {
     }));
   }
 
-  async list(application: string, { isOffsite, signal }: Source): Promise<ListedRestorePoints> {
+  async list(application: string, { isOffsite, scope, signal }: Source): Promise<ListedRestorePoints> {
     if (!isOffsite) return await this.#onNodes(application, signal);
     const { appVolumes, inventory, offsite } = this.#options;
     const used = appVolumes.used(application);
@@ -124,7 +132,7 @@ export class RestorePoints {
     const isListed = inventory.listsName(application);
     const isOwn = ({ name }: { name: string }) =>
       used.some((each) => each.name === name) || (isListed(name) && setAsideFrom(name) === undefined);
-    const backups = (await offsite.listBackups(signal)).map(({ id, volumes }) => ({
+    const backups = (await offsite.listBackups(signal, scope)).map(({ id, volumes }) => ({
       id,
       volumes: volumes.filter(isOwn),
     }));
@@ -137,6 +145,26 @@ export class RestorePoints {
       readContexts: () => offsite.readContexts(id, signal),
     }));
     return { restorePoints, unreachable: [], newer: [] };
+  }
+
+  /** Makes an offsite backup for a token with a scope. Returns the application's restore point in it. */
+  async createOffsite(
+    application: string,
+    { scope, signal }: { scope: Scope; signal: AbortSignal },
+  ): Promise<RestorePoint> {
+    const beganMs = Date.now();
+    const failure = await this.#options.offsite.backUpFor(scope.name, signal);
+    const { restorePoints } = await this.list(application, { isOffsite: true, scope, signal });
+    const made = restorePoints.findLast(({ atMs }) => atMs >= beganMs);
+    if (made !== undefined) {
+      return {
+        atMs: made.atMs,
+        volumes: made.volumes.map(({ name }) => name),
+        nodes: [],
+      };
+    }
+    const reason = "offsite backups include none of its volumes";
+    throw failure ?? refusal(`back up "${application}"`, "precondition", reason);
   }
 
   async #onNodes(application: string, signal: AbortSignal): Promise<ListedRestorePoints> {

@@ -12,7 +12,53 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/inventory.proto.
  */
 export const file_hypercore_v1_inventory: GenFile = /*@__PURE__*/
-  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEi8QMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCBIfChd1bnJlY29yZGVkX2FwcGxpY2F0aW9ucxgLIAMoCSKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCLMAQoPRG9ja2VyTWlncmF0aW9uEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRINCgVhdF9tcxgDIAEoARIRCglpc19wdXJnZWQYBCABKAgSRAoMbGVmdF92b2x1bWVzGAUgAygLMi4uaHlwZXJjb3JlLnYxLkRvY2tlck1pZ3JhdGlvbi5MZWZ0Vm9sdW1lc0VudHJ5GjIKEExlZnRWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIt0CCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCBITCgtleHRlcm5hbF9pbhgNIAMoCSKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiNAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSLTAQoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkSLwoPY29udmVydGVkX3BhdGhzGAUgAygLMhYuaHlwZXJjb3JlLnYxLkhvc3RQYXRoEjwKD2V4dGVybmFsX3NoYXJlcxgGIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLkV4dGVybmFsU2hhcmUiKgoTR2V0SW52ZW50b3J5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIqChNQcmVwYXJlUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIhYKFFByZXBhcmVQdXJnZVJlc3BvbnNlIogBCgxQdXJnZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIPCgdzZWNyZXRzGAMgAygJEhQKDHNjaGVkdWxlX2lkcxgEIAMoCRIPCgdvZmZzaXRlGAUgASgIEhcKD2lzX25vZGVfY2xlYXJlZBgGIAEoCCJDChFQdXJnZVNjb3BlUmVxdWVzdBINCgVzY29wZRgBIAEoCRIPCgdkcnlfcnVuGAIgASgIEg4KBmFncmVlZBgDIAMoCSI2ChJQdXJnZVNjb3BlUmVzcG9uc2USDQoFcGFydHMYASADKAkSEQoJcmVtYWluaW5nGAIgAygJIjsKDVB1cmdlUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkSGAoQd2l0aGRyYXduX2dyYW50cxgCIAMoCTLzAQoMUHVyZ2VTZXJ2aWNlElAKB1ByZXBhcmUSIS5oeXBlcmNvcmUudjEuUHJlcGFyZVB1cmdlUmVxdWVzdBoiLmh5cGVyY29yZS52MS5QcmVwYXJlUHVyZ2VSZXNwb25zZRJACgVQdXJnZRIaLmh5cGVyY29yZS52MS5QdXJnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuUHVyZ2VSZXNwb25zZRJPCgpQdXJnZVNjb3BlEh8uaHlwZXJjb3JlLnYxLlB1cmdlU2NvcGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlB1cmdlU2NvcGVSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
+  fileDesc("ChxoeXBlcmNvcmUvdjEvaW52ZW50b3J5LnByb3RvEgxoeXBlcmNvcmUudjEiTgoURGVsZXRlUmVtYWluc1JlcXVlc3QSDQoFc2NvcGUYASABKAkSGQoRa2VwdF9yZXBvc2l0b3JpZXMYAiADKAkSDAoEbG9ncxgDIAEoCCIXChVEZWxldGVSZW1haW5zUmVzcG9uc2Ui8QMKCUludmVudG9yeRITCgtpc19kZXBsb3llZBgBIAEoCBIuCgd2b2x1bWVzGAIgAygLMh0uaHlwZXJjb3JlLnYxLkludmVudG9yeVZvbHVtZRI7ChNtYW5hZ2VkX2RpcmVjdG9yaWVzGAMgAygLMh4uaHlwZXJjb3JlLnYxLk1hbmFnZWREaXJlY3RvcnkSMQoRcGxhaW5fZGlyZWN0b3JpZXMYBCADKAsyFi5oeXBlcmNvcmUudjEuSG9zdFBhdGgSLgoHc2VjcmV0cxgFIAMoCzIdLmh5cGVyY29yZS52MS5JbnZlbnRvcnlTZWNyZXQSMgoJc2NoZWR1bGVzGAYgAygLMh8uaHlwZXJjb3JlLnYxLkludmVudG9yeVNjaGVkdWxlEisKBmRvY2tlchgHIAEoCzIbLmh5cGVyY29yZS52MS5Eb2NrZXJSZW1haW5zEi8KD2NvbnZlcnRlZF9wYXRocxgIIAMoCzIWLmh5cGVyY29yZS52MS5Ib3N0UGF0aBIwCgtjYWxsZWRfbm9kZRgJIAEoCzIbLmh5cGVyY29yZS52MS5JbnZlbnRvcnlOb2RlEhoKEmhhc19vZmZzaXRlX3RhcmdldBgKIAEoCBIfChd1bnJlY29yZGVkX2FwcGxpY2F0aW9ucxgLIAMoCSKcAQoNRG9ja2VyUmVtYWlucxIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSFgoObWlncmF0ZWRfYXRfbXMYAiABKAESFgoOY29waWVkX3ZvbHVtZXMYAyADKAkSFgoOc2hhcmVkX3ZvbHVtZXMYBCADKAkSGAoQaXNfbWlncmF0ZWRfYmFjaxgFIAEoCCLMAQoPRG9ja2VyTWlncmF0aW9uEgwKBG5vZGUYASABKAkSDwoHbm9kZV9pZBgCIAEoCRINCgVhdF9tcxgDIAEoARIRCglpc19wdXJnZWQYBCABKAgSRAoMbGVmdF92b2x1bWVzGAUgAygLMi4uaHlwZXJjb3JlLnYxLkRvY2tlck1pZ3JhdGlvbi5MZWZ0Vm9sdW1lc0VudHJ5GjIKEExlZnRWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/Cg1JbnZlbnRvcnlOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFAoMaXNfcmVhY2hhYmxlGAMgASgIIt0CCg9JbnZlbnRvcnlWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVzdGF0ZRgDIAEoCRIVCg1jcmVhdGVkX2F0X21zGAQgASgBEikKBG5vZGUYBSABKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxtaXJyb3Jfbm9kZXMYBiADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIxCgxiYWNrdXBfbm9kZXMYByADKAsyGy5oeXBlcmNvcmUudjEuSW52ZW50b3J5Tm9kZRIQCghpc19vd25lZBgIIAEoCBITCgtvdGhlcl91c2VycxgJIAMoCRIRCglkaXJlY3RvcnkYCiABKAkSFQoNZG9ja2VyX3ZvbHVtZRgLIAEoCRITCgtpc19vdXRkYXRlZBgMIAEoCBITCgtleHRlcm5hbF9pbhgNIAMoCSKNAQoQTWFuYWdlZERpcmVjdG9yeRIpCgRub2RlGAEgASgLMhsuaHlwZXJjb3JlLnYxLkludmVudG9yeU5vZGUSDAoEcGF0aBgCIAEoCRIOCgZ2b2x1bWUYAyABKAkSFQoNb2xkX2RpcmVjdG9yeRgEIAEoCRIZChFpc19vbl9mb3JtZXJfaG9tZRgFIAEoCCImCghIb3N0UGF0aBIMCgRub2RlGAEgASgJEgwKBHBhdGgYAiABKAkiNAoPSW52ZW50b3J5U2VjcmV0EgwKBG5hbWUYASABKAkSEwoLb3RoZXJfdXNlcnMYAiADKAkiLQoRSW52ZW50b3J5U2NoZWR1bGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSLTAQoJQXBwQ2xhaW1zEg8KB3ZvbHVtZXMYASADKAkSGAoQZXh0ZXJuYWxfdm9sdW1lcxgCIAMoCRIbChNkZWNsYXJlZF92b2x1bWVfaWRzGAMgAygJEg8KB3NlY3JldHMYBCADKAkSLwoPY29udmVydGVkX3BhdGhzGAUgAygLMhYuaHlwZXJjb3JlLnYxLkhvc3RQYXRoEjwKD2V4dGVybmFsX3NoYXJlcxgGIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLkV4dGVybmFsU2hhcmUiKgoTR2V0SW52ZW50b3J5UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIqChNQcmVwYXJlUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIiYKFFByZXBhcmVQdXJnZVJlc3BvbnNlEg4KBmJ1aWxkcxgBIAMoCSKYAQoMUHVyZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhIKCnZvbHVtZV9pZHMYAiADKAkSDwoHc2VjcmV0cxgDIAMoCRIUCgxzY2hlZHVsZV9pZHMYBCADKAkSDwoHb2Zmc2l0ZRgFIAEoCBIXCg9pc19ub2RlX2NsZWFyZWQYBiABKAgSDgoGYnVpbGRzGAcgAygJIkMKEVB1cmdlU2NvcGVSZXF1ZXN0Eg0KBXNjb3BlGAEgASgJEg8KB2RyeV9ydW4YAiABKAgSDgoGYWdyZWVkGAMgAygJIjYKElB1cmdlU2NvcGVSZXNwb25zZRINCgVwYXJ0cxgBIAMoCRIRCglyZW1haW5pbmcYAiADKAkiOwoNUHVyZ2VSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCRIYChB3aXRoZHJhd25fZ3JhbnRzGAIgAygJMvMBCgxQdXJnZVNlcnZpY2USUAoHUHJlcGFyZRIhLmh5cGVyY29yZS52MS5QcmVwYXJlUHVyZ2VSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlByZXBhcmVQdXJnZVJlc3BvbnNlEkAKBVB1cmdlEhouaHlwZXJjb3JlLnYxLlB1cmdlUmVxdWVzdBobLmh5cGVyY29yZS52MS5QdXJnZVJlc3BvbnNlEk8KClB1cmdlU2NvcGUSHy5oeXBlcmNvcmUudjEuUHVyZ2VTY29wZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUHVyZ2VTY29wZVJlc3BvbnNlMmwKEE5vZGVQdXJnZVNlcnZpY2USWAoNRGVsZXRlUmVtYWlucxIiLmh5cGVyY29yZS52MS5EZWxldGVSZW1haW5zUmVxdWVzdBojLmh5cGVyY29yZS52MS5EZWxldGVSZW1haW5zUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster]);
+
+/**
+ * @generated from message hypercore.v1.DeleteRemainsRequest
+ */
+export type DeleteRemainsRequest = Message<"hypercore.v1.DeleteRemainsRequest"> & {
+  /**
+   * The names whose remains are deleted, such as "acme,acme-*".
+   *
+   * @generated from field: string scope = 1;
+   */
+  scope: string;
+
+  /**
+   * The repositories whose builds stay, such as "hypercore.internal/acme/web".
+   *
+   * @generated from field: repeated string kept_repositories = 2;
+   */
+  keptRepositories: string[];
+
+  /**
+   * Whether logs are deleted too.
+   *
+   * @generated from field: bool logs = 3;
+   */
+  logs: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.DeleteRemainsRequest.
+ * Use `create(DeleteRemainsRequestSchema)` to create a new message.
+ */
+export const DeleteRemainsRequestSchema: GenMessage<DeleteRemainsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 0);
+
+/**
+ * @generated from message hypercore.v1.DeleteRemainsResponse
+ */
+export type DeleteRemainsResponse = Message<"hypercore.v1.DeleteRemainsResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.DeleteRemainsResponse.
+ * Use `create(DeleteRemainsResponseSchema)` to create a new message.
+ */
+export const DeleteRemainsResponseSchema: GenMessage<DeleteRemainsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_inventory, 1);
 
 /**
  * Everything that an application owns, according to the called node's records.
@@ -102,7 +148,7 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
  * Use `create(InventorySchema)` to create a new message.
  */
 export const InventorySchema: GenMessage<Inventory> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 0);
+  messageDesc(file_hypercore_v1_inventory, 2);
 
 /**
  * What an application has left behind in Docker. Only root on that node can see the containers and the
@@ -151,7 +197,7 @@ export type DockerRemains = Message<"hypercore.v1.DockerRemains"> & {
  * Use `create(DockerRemainsSchema)` to create a new message.
  */
 export const DockerRemainsSchema: GenMessage<DockerRemains> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 1);
+  messageDesc(file_hypercore_v1_inventory, 3);
 
 /**
  * The latest migration of an application from Docker.
@@ -198,7 +244,7 @@ export type DockerMigration = Message<"hypercore.v1.DockerMigration"> & {
  * Use `create(DockerMigrationSchema)` to create a new message.
  */
 export const DockerMigrationSchema: GenMessage<DockerMigration> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 2);
+  messageDesc(file_hypercore_v1_inventory, 4);
 
 /**
  * @generated from message hypercore.v1.InventoryNode
@@ -225,7 +271,7 @@ export type InventoryNode = Message<"hypercore.v1.InventoryNode"> & {
  * Use `create(InventoryNodeSchema)` to create a new message.
  */
 export const InventoryNodeSchema: GenMessage<InventoryNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 3);
+  messageDesc(file_hypercore_v1_inventory, 5);
 
 /**
  * @generated from message hypercore.v1.InventoryVolume
@@ -328,7 +374,7 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
  * Use `create(InventoryVolumeSchema)` to create a new message.
  */
 export const InventoryVolumeSchema: GenMessage<InventoryVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 4);
+  messageDesc(file_hypercore_v1_inventory, 6);
 
 /**
  * A path of a node at which root has mounted a volume.
@@ -372,7 +418,7 @@ export type ManagedDirectory = Message<"hypercore.v1.ManagedDirectory"> & {
  * Use `create(ManagedDirectorySchema)` to create a new message.
  */
 export const ManagedDirectorySchema: GenMessage<ManagedDirectory> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 5);
+  messageDesc(file_hypercore_v1_inventory, 7);
 
 /**
  * @generated from message hypercore.v1.HostPath
@@ -396,7 +442,7 @@ export type HostPath = Message<"hypercore.v1.HostPath"> & {
  * Use `create(HostPathSchema)` to create a new message.
  */
 export const HostPathSchema: GenMessage<HostPath> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 6);
+  messageDesc(file_hypercore_v1_inventory, 8);
 
 /**
  * A secret whose name begins with the application's name and `_` or `.`.
@@ -422,7 +468,7 @@ export type InventorySecret = Message<"hypercore.v1.InventorySecret"> & {
  * Use `create(InventorySecretSchema)` to create a new message.
  */
 export const InventorySecretSchema: GenMessage<InventorySecret> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 7);
+  messageDesc(file_hypercore_v1_inventory, 9);
 
 /**
  * @generated from message hypercore.v1.InventorySchedule
@@ -446,7 +492,7 @@ export type InventorySchedule = Message<"hypercore.v1.InventorySchedule"> & {
  * Use `create(InventoryScheduleSchema)` to create a new message.
  */
 export const InventoryScheduleSchema: GenMessage<InventorySchedule> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 8);
+  messageDesc(file_hypercore_v1_inventory, 10);
 
 /**
  * The volumes, secrets and paths that an application has used, but that cannot be attributed to it by name.
@@ -502,7 +548,7 @@ export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
  * Use `create(AppClaimsSchema)` to create a new message.
  */
 export const AppClaimsSchema: GenMessage<AppClaims> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 9);
+  messageDesc(file_hypercore_v1_inventory, 11);
 
 /**
  * @generated from message hypercore.v1.GetInventoryRequest
@@ -519,7 +565,7 @@ export type GetInventoryRequest = Message<"hypercore.v1.GetInventoryRequest"> & 
  * Use `create(GetInventoryRequestSchema)` to create a new message.
  */
 export const GetInventoryRequestSchema: GenMessage<GetInventoryRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 10);
+  messageDesc(file_hypercore_v1_inventory, 12);
 
 /**
  * @generated from message hypercore.v1.PreparePurgeRequest
@@ -536,12 +582,18 @@ export type PreparePurgeRequest = Message<"hypercore.v1.PreparePurgeRequest"> & 
  * Use `create(PreparePurgeRequestSchema)` to create a new message.
  */
 export const PreparePurgeRequestSchema: GenMessage<PreparePurgeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 11);
+  messageDesc(file_hypercore_v1_inventory, 13);
 
 /**
  * @generated from message hypercore.v1.PreparePurgeResponse
  */
 export type PreparePurgeResponse = Message<"hypercore.v1.PreparePurgeResponse"> & {
+  /**
+   * Names of the images that were built for the application, and that nothing else uses.
+   *
+   * @generated from field: repeated string builds = 1;
+   */
+  builds: string[];
 };
 
 /**
@@ -549,7 +601,7 @@ export type PreparePurgeResponse = Message<"hypercore.v1.PreparePurgeResponse"> 
  * Use `create(PreparePurgeResponseSchema)` to create a new message.
  */
 export const PreparePurgeResponseSchema: GenMessage<PreparePurgeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 12);
+  messageDesc(file_hypercore_v1_inventory, 14);
 
 /**
  * Lists exactly what the user has agreed to delete, so that nothing is deleted that was created after the
@@ -595,6 +647,13 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
    * @generated from field: bool is_node_cleared = 6;
    */
   isNodeCleared: boolean;
+
+  /**
+   * The `builds` of `PreparePurgeResponse`. They are deleted on all nodes.
+   *
+   * @generated from field: repeated string builds = 7;
+   */
+  builds: string[];
 };
 
 /**
@@ -602,7 +661,7 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
  * Use `create(PurgeRequestSchema)` to create a new message.
  */
 export const PurgeRequestSchema: GenMessage<PurgeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 13);
+  messageDesc(file_hypercore_v1_inventory, 15);
 
 /**
  * @generated from message hypercore.v1.PurgeScopeRequest
@@ -635,7 +694,7 @@ export type PurgeScopeRequest = Message<"hypercore.v1.PurgeScopeRequest"> & {
  * Use `create(PurgeScopeRequestSchema)` to create a new message.
  */
 export const PurgeScopeRequestSchema: GenMessage<PurgeScopeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 14);
+  messageDesc(file_hypercore_v1_inventory, 16);
 
 /**
  * @generated from message hypercore.v1.PurgeScopeResponse
@@ -661,7 +720,7 @@ export type PurgeScopeResponse = Message<"hypercore.v1.PurgeScopeResponse"> & {
  * Use `create(PurgeScopeResponseSchema)` to create a new message.
  */
 export const PurgeScopeResponseSchema: GenMessage<PurgeScopeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 15);
+  messageDesc(file_hypercore_v1_inventory, 17);
 
 /**
  * @generated from message hypercore.v1.PurgeResponse
@@ -687,7 +746,7 @@ export type PurgeResponse = Message<"hypercore.v1.PurgeResponse"> & {
  * Use `create(PurgeResponseSchema)` to create a new message.
  */
 export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_inventory, 16);
+  messageDesc(file_hypercore_v1_inventory, 18);
 
 /**
  * Deletes applications with their data. Implemented in agent/operations/purge/.
@@ -730,4 +789,23 @@ export const PurgeService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_inventory, 0);
+
+/**
+ * The part of a purge that each node performs. Only nodes call it.
+ *
+ * @generated from service hypercore.v1.NodePurgeService
+ */
+export const NodePurgeService: GenService<{
+  /**
+   * Deletes the node's copies of builds, and its logs of removed workloads. Idempotent.
+   *
+   * @generated from rpc hypercore.v1.NodePurgeService.DeleteRemains
+   */
+  deleteRemains: {
+    methodKind: "unary";
+    input: typeof DeleteRemainsRequestSchema;
+    output: typeof DeleteRemainsResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_inventory, 1);
 

@@ -1,0 +1,45 @@
+import { createHash } from "node:crypto";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { scopeKey } from "../../spec/scope_names.ts";
+import type { Coordinator } from "./coordinator.ts";
+import { TENANT_BACKUP_PAUSE_MS } from "./limits.ts";
+
+/** The offsite backups that tokens with a scope request on a single machine, which has no other backups. */
+export class TenantBackups {
+  readonly #coordinator: Pick<Coordinator, "backUp">;
+  readonly #nowMs: () => number;
+  /** When each scope may request its next backup, in milliseconds since the Unix epoch. */
+  readonly #nextMs = new Map<string, number>();
+
+  constructor(coordinator: Pick<Coordinator, "backUp">, nowMs: () => number) {
+    this.#coordinator = coordinator;
+    this.#nowMs = nowMs;
+  }
+
+  /**
+   * Implements `OffsiteBackups.backUpFor`. A failure is tagged `offsite-target`, because its message can name the
+   * volumes of other tenants.
+   */
+  async backUp(scope: string, signal: AbortSignal): Promise<Error | undefined> {
+    const tenant = createHash("sha256").update(scopeKey(scope)).digest("hex").slice(0, 16);
+    const nowMs = this.#nowMs();
+    for (const [each, nextMs] of this.#nextMs) if (nextMs <= nowMs) this.#nextMs.delete(each);
+    const nextMs = this.#nextMs.get(tenant);
+    if (nextMs !== undefined) {
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot start an offsite backup: a scope can start one every ${
+          TENANT_BACKUP_PAUSE_MS / 60_000
+        } minutes; ` +
+          `try again after ${new Date(nextMs).toISOString()}`,
+      );
+    }
+    this.#nextMs.set(tenant, nowMs + TENANT_BACKUP_PAUSE_MS);
+    try {
+      await this.#coordinator.backUp(signal, tenant);
+    } catch (cause) {
+      signal.throwIfAborted();
+      return new RuntimeError("failed", reasonOf(cause), { cause, tag: "offsite-target" });
+    }
+  }
+}
