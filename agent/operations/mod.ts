@@ -72,7 +72,10 @@ export interface OperationsOptions
  * Opens the features of the operations subsystem. Returns only the offsite backups, which other subsystems
  * restore from.
  */
-export function openOperations(node: NodeContext, options: OperationsOptions): { offsite: Offsite } {
+export function openOperations(
+  node: NodeContext,
+  options: OperationsOptions,
+): { offsite: Offsite; tenantBackups: TenantBackups } {
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;

@@ -131,6 +131,7 @@ Deno.test("a scope is a tenant", async (t) => {
     end.abort();
     assert.match(ofCluster.value.name, /^acme-web/);
     assert.equal(ofWorkload.value.id, n1.running.cluster.core.replicas("acme-web")[0].workload.id);
+    await until("both streams are closed", () => events.readers === readers);
   });
 
   await t.step("it cannot use up the streams of events, even with several tokens", async () => {

@@ -48,6 +48,7 @@ function backup(
     atMs = 0,
     isComplete = true,
     isManual = false,
+    tenant = undefined as string | undefined,
     retained = 0,
     uses = [] as string[],
     images = [] as string[],
@@ -62,7 +63,7 @@ function backup(
     { id: `${label}-volume`, tags: ["volume=db", "id=db", `backup=${label}`] },
     {
       id: `${label}-cluster`,
-      tags: clusterTags({ label, atMs, isComplete, isManual, retained, ...content }, uses),
+      tags: clusterTags({ label, atMs, isComplete, isManual, tenant, retained, ...content }, uses),
     },
   ];
 }
@@ -192,6 +193,15 @@ Deno.test("periodic offsite backups displace a manual one only after 30 days", (
       ...backup("1.3", { atMs: days * DAY_MS }),
     ], { keep: 1, keepDaily: 0 }).filter((id) => id.endsWith("cluster"));
   assert.deepEqual([30, 31].map(expiredAfter), [["1.2-cluster"], ["1.1-cluster", "1.2-cluster"]]);
+});
+
+Deno.test("the offsite backups that a tenant requests displace only its own", () => {
+  const snapshots = [
+    ...backup("1.1"),
+    ...backup("1.2", { atMs: 1, tenant: "zeta" }),
+    ...[3, 4, 5, 6].flatMap((at) => backup(`1.${at}`, { atMs: at, tenant: "acme" })),
+  ];
+  assert.deepEqual(expiredSnapshots(snapshots, { keep: 1, keepDaily: 1 }), ["1.3-volume", "1.3-cluster"]);
 });
 
 Deno.test("each file that the target loses from snapshots/ is noticed", () => {
