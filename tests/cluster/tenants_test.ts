@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { globSync } from "node:fs";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
 import { MAX_SCOPE_SECRETS } from "../../agent/cluster/secrets/mod.ts";
 import { SecretRecords } from "../../agent/cluster/secrets/secret_records.ts";
@@ -257,11 +257,11 @@ Deno.test("a scope is a tenant", async (t) => {
       assert.match(output, /volume cron-a_db .* used by schedule "zeta-report"/);
       assert.match(output, /build \S+cron-a\S+ cannot be deleted/);
       assert.match(output, /volume zeta-archive .* used by the scope "zeta-\*"/);
-      assert.deepEqual((await run(ADMIN, "schedule list")).match(/cron-tidy|dump|zeta-report/g), [
+      assert.deepEqual((await run(ADMIN, "list")).match(/cron-tidy|dump|zeta-report/g), [
         "zeta-report",
       ]);
       assert(onN2.has("hypercore.internal/cron-a/web:latest"));
-      await run(ADMIN, "schedule remove zeta-report");
+      await run(ADMIN, "remove zeta-report");
       await run(ADMIN, "volume remove zeta-archive");
     },
   );
@@ -385,7 +385,9 @@ Deno.test("a scope is a tenant", async (t) => {
 Deno.test("the purge of a scope deletes a mirrored volume on all nodes", async () => {
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start();
-  const hasCopy = ({ dataDir }: TestNode) => existsSync(`${dataDir}/volumes/${VOLUME}`);
+  const [{ id }] = holder.running.volumeRecords.holders(VOLUME);
+  const hasCopy = ({ dataDir }: TestNode) =>
+    globSync([`volumes/${VOLUME}`, `volumes/.mirrors/*${id}*`], { cwd: dataDir }).length > 0;
   const purge = (scope: string) => clientOf(voter, PurgeService).purgeScope({ scope });
   assert.deepEqual((await purge("shop-*")).remaining, []);
   assert(hasCopy(holder) && hasCopy(mirror));

@@ -332,10 +332,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       parseImage(request.imageRef);
       return options.imageUpdates.pull(request, optionsOf(context));
     },
-    async backup({ application }, { signal }) {
+    async backup({ application }, context) {
       const { folders, unprotectedPaths, warnings, ...restorePoint } = await backups.backUp(
         application,
-        signal,
+        optionsOf(context),
       );
       return {
         moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) },
@@ -344,8 +344,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         warnings,
       };
     },
-    async listBackups({ application, offsite }, { signal }) {
-      const { restorePoints, unreachable } = await backups.list(application, { isOffsite: offsite, signal });
+    async listBackups({ application, offsite }, context) {
+      const { restorePoints, unreachable } = await backups.list(application, {
+        ...optionsOf(context),
+        isOffsite: offsite,
+      });
       return {
         moments: restorePoints.map(({ atMs, volumes, nodes, isLost, hasImages }) => ({
           atMs: BigInt(atMs),

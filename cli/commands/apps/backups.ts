@@ -40,7 +40,9 @@ export async function backup(given: string | undefined, options: Options, io: Io
   await io.out(
     options.json
       ? `${JSON.stringify({ application, at, volumes, nodes, folders, unprotectedPaths })}\n`
-      : formatLines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
+      : formatLines([
+        `${at}: ${volumes.join(", ")} ${nodes.length > 0 ? `on ${nodes.join(", ")}` : "offsite"}`,
+      ]),
   );
   await io.err(
     formatLines(

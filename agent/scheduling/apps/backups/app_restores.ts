@@ -27,7 +27,7 @@ import { downAdvice, stoppedAdvice, stoppedWarnings } from "./image_advice.ts";
 import { type AppRestorePoint, recordedImages, type RestorePoints, type Source } from "./restore_points.ts";
 import { StoppedServices, type StoppedServicesOptions } from "./stopped_services.ts";
 import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
-import { denied, type Scope } from "../../../rpc/scope.ts";
+import { denied } from "../../../rpc/scope.ts";
 import type { Preview } from "../../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { restorePreview } from "./restore_preview.ts";
 
@@ -56,7 +56,6 @@ export interface RestoreRequest extends OnBehalf, Source {
   atMs?: number;
   acceptsUnknownImages?: boolean;
   client?: Principal;
-  scope?: Scope;
 }
 
 /**
@@ -211,9 +210,10 @@ export class AppRestores {
     return { restorePoint, earlier, contexts, replaced, deleted, stopped, recorded };
   }
 
-  async #choose({ application, action, atMs = Infinity, isOffsite, signal }: Run) {
+  async #choose({ application, action, atMs = Infinity, isOffsite, scope, signal }: Run) {
     const { restorePoints, unreachable, newer } = await this.#options.restorePoints.list(application, {
       isOffsite,
+      scope,
       signal,
     });
     const otherWay = this.#options.backupRecords.hasOffsiteTarget && !isOffsite

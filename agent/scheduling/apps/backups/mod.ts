@@ -66,13 +66,25 @@ export class AppBackups {
   /**
    * Backs up an application now. Returns the new restore point with the names of its volumes, and the host
    * directories that the application mounts but that backups do not include. `unprotectedPaths` has those
-   * with data that nobody has excluded.
+   * with data that nobody has excluded. On a single machine, only a client with a scope can call this, and gets
+   * an offsite backup.
    */
   async backUp(
     name: string,
-    signal: AbortSignal,
+    { scope, signal }: Omit<Source, "isOffsite">,
   ): Promise<RestorePoint & { folders: string[]; unprotectedPaths: string[]; warnings: string[] }> {
-    const volumes = this.#volumesToBackUp(name);
+    const volumes = this.#volumesToBackUp(name, scope);
+    const omitted = {
+      folders: this.#directories(name),
+      unprotectedPaths: unprotectedPathsOf(name, this.#options),
+    };
+    if (this.isOnlyOffsite && scope !== undefined) {
+      return {
+        ...await this.#options.restorePoints.createOffsite(name, { scope, signal }),
+        ...omitted,
+        warnings: [],
+      };
+    }
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
     });
@@ -87,15 +99,14 @@ export class AppBackups {
       nodes: nodes.sort(),
       warnings,
       volumes: volumes.map(({ name }) => name),
-      folders: this.#directories(name),
-      unprotectedPaths: unprotectedPathsOf(name, this.#options),
+      ...omitted,
     };
   }
 
   /** Returns what {@linkcode backUp} would do. Throws like it. */
-  previewBackup(name: string): Preview {
+  previewBackup(name: string, scope?: Source["scope"]): Preview {
     const paths = this.coveredFolders(name);
-    const volumes = this.#volumesToBackUp(name).map(({ name }) => paths[name] ?? name);
+    const volumes = this.#volumesToBackUp(name, scope).map(({ name }) => paths[name] ?? name);
     const omitted = this.#directories(name);
     return create(PreviewSchema, {
       notes: [`the backup will contain ${someOf(volumes)}, from a single point in time`],
@@ -103,9 +114,9 @@ export class AppBackups {
     });
   }
 
-  #volumesToBackUp(name: string) {
+  #volumesToBackUp(name: string, scope: Source["scope"]) {
     const action = `back up "${name}"`;
-    if (this.isOnlyOffsite) {
+    if (this.isOnlyOffsite && scope === undefined) {
       throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
     }
     this.#requireKnown(name);

@@ -96,7 +96,7 @@ export function appPreviews(
       if (kept.length > 0) preview.notes.push(`the data in ${someOf(kept)} will be kept`);
       return preview;
     },
-    backup: ({ application }) => backups.previewBackup(application),
+    backup: ({ application }, context) => backups.previewBackup(application, optionsOf(context).scope),
     restore: ({ application, atMs, offsite }, context) =>
       backups.previewRestore(application, {
         ...optionsOf(context),
