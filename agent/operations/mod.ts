@@ -265,6 +265,9 @@ export function openOperations(
     }),
   );
   const { createLogin } = later;
-  stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
+  const { dataImages } = apps;
+  stack.add(
+    openMonitoring({ nodeId, cluster, network, manager, engine, proxy, dataImages, createLogin, log }),
+  );
   return { offsite, tenantBackups };
 }

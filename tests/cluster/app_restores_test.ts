@@ -100,7 +100,12 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     const text = await run("restore shop --yes");
     assert.match(text, /web stays stopped: it has the image web:2, but the backup was made with web:1\./);
     assert.match(text, /hypercore up\n.*: hypercore start shop\/web\n/);
+    assert.match(
+      text,
+      /^warning: everything written since .* will be gone[^]*^warning: web will stay stopped/m,
+    );
     assert.deepEqual([runningWeb(), read()], ["", "schema 1"]);
+    assert.match(await run("apps shop"), /web: a restore has left it stopped: it has the image web:2/);
   });
 
   await t.step("only a command that names the service starts it", async () => {

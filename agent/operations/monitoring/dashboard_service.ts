@@ -21,6 +21,7 @@ import { parseIngress } from "../../network/ingress/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
+import type { DataImages } from "../../scheduling/apps/backups/data_images.ts";
 
 export interface DashboardOptions extends ClusterFeedOptions {
   metrics: ClusterMetrics;
@@ -29,9 +30,9 @@ export interface DashboardOptions extends ClusterFeedOptions {
 
 /** Returns the API service for the dashboard in the browser. */
 export function dashboardService(
-  { core, events, metrics, createLogin }: DashboardOptions,
+  { core, events, metrics, dataImages, createLogin }: DashboardOptions,
 ): ServiceImpl<typeof DashboardService> {
-  const feed = new ClusterFeed({ core, events, metrics });
+  const feed = new ClusterFeed({ core, events, metrics, dataImages });
   return {
     createLogin,
     async *watch(_request, context) {
@@ -111,6 +112,7 @@ export interface ClusterFeedOptions {
   core: Pick<ClusterCore, "nodes" | "list">;
   events: Pick<ClusterEvents, "after">;
   metrics: Pick<ClusterMetrics, "start" | "stop" | "latest" | "take">;
+  dataImages: Pick<DataImages, "stopReason">;
 }
 
 /** Polls the cluster state for changes, and broadcasts them to all open dashboards. Stops polling while no dashboard is open. */
@@ -118,7 +120,10 @@ class ClusterFeed {
   readonly #options: ClusterFeedOptions;
   readonly #readers = new EventFanout<ClusterChanges>();
   readonly #nodes = new Map<string, { summary: NodeSummary; view: NodeView }>();
-  readonly #workloads = new Map<string, { instance: ListedInstance; view: WorkloadView }>();
+  readonly #workloads = new Map<
+    string,
+    { instance: ListedInstance; stopReason?: string; view: WorkloadView }
+  >();
   #eventCount = 0;
   #quietPolls = 0;
   #timer: ReturnType<typeof setInterval> | undefined;
@@ -195,14 +200,17 @@ class ClusterFeed {
   #compareWorkloads(changes: ClusterChanges): void {
     const current = this.#options.core.list().map(reportedInstance);
     for (const instance of current) {
-      const known = this.#workloads.get(instance.workload.id)?.instance;
+      const { instance: known, stopReason: knownReason } = this.#workloads.get(instance.workload.id) ?? {};
+      const stopReason = this.#stopReason(instance);
       // Each change of a workload creates a new state object, so comparing references is sufficient.
       if (
         known?.workload === instance.workload && known.isLive === instance.isLive &&
-        known.nodeId === instance.nodeId && known.impairment?.reason === instance.impairment?.reason
+        known.nodeId === instance.nodeId && known.impairment?.reason === instance.impairment?.reason &&
+        knownReason === stopReason
       ) continue;
       const view = workloadView(instance);
-      this.#workloads.set(view.id, { instance, view });
+      view.reason = stopReason ?? view.reason;
+      this.#workloads.set(view.id, { instance, stopReason, view });
       changes.workloads.push(view);
     }
     if (this.#workloads.size === current.length) return;
@@ -212,6 +220,12 @@ class ClusterFeed {
       this.#workloads.delete(id);
       changes.goneWorkloads.push(view);
     }
+  }
+
+  /** Returns the reason if a restore has stopped a replica. The replica's node knows only that it was asked to. */
+  #stopReason({ workload: { status, sourceRequest } }: ListedInstance): string | undefined {
+    const replica = status === "stopped" ? sourceRequest?.replica : undefined;
+    return replica && this.#options.dataImages.stopReason(replica.application, replica.service);
   }
 }
 

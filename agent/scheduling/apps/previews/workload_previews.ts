@@ -17,7 +17,7 @@ import { UNUSED } from "../../moves/mover.ts";
 export interface WorkloadPreviewsOptions {
   core: Pick<ClusterCore, "list" | "nodes">;
   view: Pick<ClusterView, "find" | "node" | "withVolume">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
 }
 
 type WorkloadMethod = "restartWorkload" | "removeWorkload" | "move" | "cordon" | "drain";
@@ -31,13 +31,17 @@ export function workloadPreviews(
 ): Pick<ServiceImpl<typeof PreviewService>, WorkloadMethod> {
   const workloadsOn = ({ id }: NodeSummary) =>
     core.list().filter(({ nodeId, workload }) => nodeId === id && !hasEnded(workload));
+  /** Returns the path of a managed directory for the name of its volume, and other names unchanged. */
+  const shownName = (name: string) =>
+    volumeRecords.homes.all().flatMap(({ folders }) => folders).find(({ volume }) => volume === name)?.path ??
+      name;
   return {
     restartWorkload: ({ id }) => ({
       notes: [`${nameOf(view.find(id))} will be down until it runs again. It keeps its files`],
     }),
     removeWorkload({ id }) {
       const instance = view.find(id);
-      const volumes = volumesOf(instance);
+      const volumes = volumesOf(instance).map(shownName);
       return {
         notes: volumes.length === 0 ? [] : [`the data in ${someOf(volumes)} will be kept`],
         warnings: [
@@ -95,7 +99,7 @@ export function workloadPreviews(
           ...[...obstacles].flatMap(([reason, staying]) =>
             reason === undefined ? [] : sentence(staying, `will stay on ${node.name}: ${reason}`)
           ),
-          ...unused.length === 0 ? [] : [`${someOf(unused.map(({ name }) => name))}: ${UNUSED}`],
+          ...unused.length === 0 ? [] : [`${someOf(unused.map(({ name }) => shownName(name)))}: ${UNUSED}`],
         ],
       };
     },
