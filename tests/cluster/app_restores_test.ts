@@ -72,7 +72,9 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
   };
   const write = (text: string) => Deno.writeTextFileSync(`${dir}/text`, text);
   const read = () => Deno.readTextFileSync(`${dir}/text`);
-  const backUp = async () => JSON.parse(await run("backup shop --json")).at as string;
+  // Warnings and the elapsed time follow the line of JSON.
+  const json = async (line: string) => JSON.parse((await run(`${line} --json`)).split("\n")[0]);
+  const backUp = async () => (await json("backup shop")).at as string;
   const runningWeb = () =>
     n1.running.cluster.core.replicas(application).map(({ workload }) => workload)
       .filter(({ status, sourceRequest }) =>
@@ -188,8 +190,7 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     await run("remove shop --volumes");
     await deploy("web:1");
     write("empty");
-    const [json] = (await run("restore shop --json")).split("\n");
-    const { volumes: [{ keptAs }], stoppedServices } = JSON.parse(json);
+    const { volumes: [{ keptAs }], stoppedServices } = await json("restore shop");
     assert.deepEqual([read(), stoppedServices, runningWeb()], ["schema 1", [], "web:1"]);
     assert.equal(await Deno.readTextFile(`${n2.dataDir}/volumes/${keptAs}/data/text`), "empty");
   });
