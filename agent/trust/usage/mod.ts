@@ -116,9 +116,11 @@ export class NodeUsage implements Feature {
         await meter.save();
         await this.#send(signal);
       }),
-      ...[measureTraffic, measureVolumes].map((measure) =>
-        this.#repeat(intervalMs, async () => await measure((await this.#local.get()).meter, sources))
-      ),
+      this.#repeat(intervalMs, async () => await measureVolumes((await this.#local.get()).meter, sources)),
+      // The counters keep their totals, so reading each container need not delay the node's start.
+      this.#repeat(intervalMs, async () => await measureTraffic((await this.#local.get()).meter, sources), {
+        waitsFirst: true,
+      }),
     ];
   }
 
@@ -167,12 +169,13 @@ export class NodeUsage implements Feature {
     return await sendCopies({ nodeId: this.#node.nodeId, store, nodes: core.nodes(), network, signal });
   }
 
-  /** Runs `work` now and after each interval, until the agent stops. Never rejects. */
-  async #repeat(intervalMs: number, work: () => Promise<void>): Promise<void> {
+  /** Runs `work` now, unless it `waitsFirst`, and after each interval, until the agent stops. Never rejects. */
+  async #repeat(intervalMs: number, work: () => Promise<void>, { waitsFirst = false } = {}): Promise<void> {
     const { signal } = this.#closing;
     const report = (error: unknown) => {
       if (!signal.aborted) this.#node.log.warn("cannot count or copy usage", { error: reasonOf(error) });
     };
+    if (waitsFirst) await sleep(intervalMs, signal).catch(report);
     while (!signal.aborted) {
       await work().catch(report);
       await sleep(intervalMs, signal).catch(report);
