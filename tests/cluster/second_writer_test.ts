@@ -3,6 +3,7 @@ import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
 function server(image: string, volume: string, keys = {}): object {
@@ -132,6 +133,7 @@ Deno.test("a database that the plan cannot see gets no second server", async (t)
     isRejected(await cli("scale db=2 --yes"));
     assert.deepEqual(await servers(), ["db:2"]);
     isRejected(await up("db:2", { deploy: { mode: "global" } }));
+    await until("the failed rollout is undone", async () => (await servers()).length > 0);
     assert.deepEqual(await servers(), ["db:2"]);
   });
 });
