@@ -245,6 +245,7 @@ async function* followedBy<T>(body: AsyncIterable<T>, then: () => void): AsyncGe
 /** Splits a body into chunks of at most {@linkcode PIECE_BYTES}. Awaits `wait()` before each chunk (backpressure). */
 async function* inPieces(body: AsyncIterable<Uint8Array>, wait: () => Promise<void> | void) {
   for await (const chunk of body) {
+    if (chunk.length === 0) yield chunk; // the first chunk, even an empty one, sends the headers
     for (let at = 0; at < chunk.length; at += PIECE_BYTES) {
       await wait();
       yield chunk.subarray(at, at + PIECE_BYTES);

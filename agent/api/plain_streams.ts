@@ -17,11 +17,15 @@ import {
   type UniversalServerResponse,
 } from "@connectrpc/connect/protocol";
 import { codeToHttpStatus, endStreamFlag, endStreamFromJson } from "@connectrpc/connect/protocol-connect";
+import { setTimer } from "../../runtime/lib/async.ts";
 import { codeName } from "../rpc/count_calls.ts";
 import { isUserCall } from "./user_calls.ts";
 
 /** Media type of a response with one JSON value on each line. */
 export const JSON_LINES = "application/x-ndjson";
+
+/** Time after which a stream without messages sends its headers, in milliseconds. Clients wait for them. */
+const SILENCE_MS = 1_000;
 
 const encoder = new TextEncoder();
 
@@ -38,10 +42,10 @@ export async function answerInLines(
   handler: UniversalHandlerFn,
   request: UniversalServerRequest,
 ): Promise<UniversalServerResponse> {
-  const stream = await handler(streamingRequest(request));
-  const envelopes = transformSplitEnvelope(Infinity)(stream.body!)[Symbol.asyncIterator]();
-  const first: EnvelopedMessage = (await envelopes.next()).value;
-  const refusal = errorIn(first);
+  const envelopes = responseEnvelopes(handler, request);
+  const first: Promise<EnvelopedMessage> = envelopes.next().then(({ value }) => value);
+  const early = await (mayStaySilent(request) ? withinSilence(first) : first);
+  const refusal = early && errorIn(early);
   if (refusal !== undefined) {
     const body = createAsyncIterable([encoder.encode(JSON.stringify(errorJson(refusal)))]);
     const header = new Headers({ "content-type": "application/json" });
@@ -49,13 +53,34 @@ export async function answerInLines(
   }
   async function* lines(): AsyncGenerator<Uint8Array> {
     try {
-      yield lineOf(first);
-      for await (const envelope of { [Symbol.asyncIterator]: () => envelopes }) yield lineOf(envelope);
+      if (early === undefined) yield new Uint8Array(); // sends the headers
+      yield lineOf(await first);
+      for await (const envelope of envelopes) yield lineOf(envelope);
     } finally {
-      await envelopes.return?.();
+      await envelopes.return(undefined);
     }
   }
   return { status: 200, header: new Headers({ "content-type": JSON_LINES }), body: lines() };
+}
+
+async function* responseEnvelopes(
+  handler: UniversalHandlerFn,
+  request: UniversalServerRequest,
+): AsyncGenerator<EnvelopedMessage> {
+  const { body } = await handler(streamingRequest(request));
+  yield* transformSplitEnvelope(Infinity)(body!);
+}
+
+/** Reports whether a call follows events or logs, so that its first message may take any time. */
+function mayStaySilent({ url, body }: UniversalServerRequest): boolean {
+  return /\/Watch\w+$/.test(url) || (body as { follow?: unknown } | null)?.follow === true;
+}
+
+/** Returns a stream's first message, or undefined if it takes longer than {@linkcode SILENCE_MS}. */
+async function withinSilence(first: Promise<EnvelopedMessage>): Promise<EnvelopedMessage | undefined> {
+  const silence = Promise.withResolvers<undefined>();
+  const cancel = setTimer(() => silence.resolve(undefined), SILENCE_MS);
+  return await Promise.race([first, silence.promise]).finally(cancel);
 }
 
 /** Converts a request whose body is parsed JSON to a request in Connect's streaming protocol. */

@@ -77,6 +77,9 @@ const OPERATE = words(`
   MirrorService/Compare MirrorService/Set
   CoverService/Settle CoverService/FindWriters
   OffsiteService/BackUp OffsiteService/Restore
+  PreviewService/Scale PreviewService/Rollback PreviewService/Start PreviewService/Stop PreviewService/Restart
+  PreviewService/Remove PreviewService/Backup PreviewService/Restore PreviewService/Move
+  PreviewService/RestartWorkload PreviewService/RemoveWorkload
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
