@@ -94,7 +94,26 @@ export interface CheckpointBody {
    */
   readonly dropped: string;
   readonly at_ms: number;
+  /** Absent in a plain checkpoint, which is the only kind that release 0.5.0 accepts. */
+  readonly runs?: ReplacedRuns;
 }
+
+/** Consecutive generations of a workload, including both ends. */
+export type Span = [from: number, to: number];
+
+/** What a checkpoint keeps of the runs before the proof that follows it. See `RunTally`. */
+export type ReplacedRuns = {
+  /** Totals of the runs that ended before the run of that proof. */
+  cpu_us: number;
+  wall_ms: number;
+  /** The runs that are missing from the totals. */
+  lost: Span[];
+  /** The workload's stays on the node, up to the generation of that proof. */
+  stays: Span[];
+};
+
+/** Maximum number of stays in a checkpoint. Beyond it, the oldest stays are merged. */
+export const MAX_STAYS = 256;
 
 /** Placeholder for an absent hash, such as `prev` in the first proof. */
 export const ZERO_HASH = "0".repeat(64);
@@ -179,7 +198,9 @@ export function parseBody(
 function parseCheckpoint(
   fields: Record<string, CanonicalValue>,
 ): { checkpoint: CheckpointBody } | { reason: string } {
-  if (Object.keys(fields).sort().join() !== CHECKPOINT_FIELDS) {
+  const { runs, ...plain } = fields;
+  if (runs !== undefined && !isReplacedRuns(runs)) return { reason: "runs has an invalid value" };
+  if (Object.keys(plain).sort().join() !== CHECKPOINT_FIELDS) {
     return { reason: "it has missing or unknown fields" };
   }
   const wrong = wrongField(fields, CHECKPOINT_COUNTS, isCount) ??
@@ -187,6 +208,13 @@ function parseCheckpoint(
     wrongField(fields, ["prev", "through", "dropped"], isHash);
   if (wrong !== undefined) return { reason: `${wrong} has an invalid value` };
   return { checkpoint: fields as unknown as CheckpointBody };
+}
+
+function isReplacedRuns(value: CanonicalValue): boolean {
+  const { cpu_us, wall_ms, lost, stays, ...unknown } = Object(value);
+  const isSpan = (span: CanonicalValue) => Array.isArray(span) && span.length === 2 && span.every(isCount);
+  return Object.keys(unknown).length === 0 && isCount(cpu_us) && isCount(wall_ms) &&
+    [lost, stays].every((spans) => Array.isArray(spans) && spans.every(isSpan)) && stays.length > 0;
 }
 
 function wrongField(

@@ -6,6 +6,7 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { type CheckpointBody, type ProofTail, ZERO_HASH } from "./body.ts";
 import { entryLine, foldHash, MAX_LINE_BYTES, peekLine, type ProofEntry, signBody } from "./entry.ts";
+import { tallyOf } from "./tally.ts";
 
 /** Name of the directory with the proof logs, in the data directory. */
 export const PROOFS_DIR = "proofs";
@@ -64,9 +65,12 @@ export class ProofLogs {
     });
   }
 
-  /** Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. */
-  async lines(id: string): Promise<string[]> {
-    return await readLines(this.path(id));
+  /**
+   * Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. With
+   * `isPlain`, the checkpoint lacks `runs`.
+   */
+  async lines(id: string, { isPlain = false } = {}): Promise<string[]> {
+    return await (isPlain ? readLines : readWithRuns)(this.path(id));
   }
 
   /** Returns the ids of all workloads that have a proof log. */
@@ -99,6 +103,11 @@ export class ProofLogs {
       await Deno.utime(moved.path, new Date(nowMs), new Date(nowMs)).catch(ignoreMissing);
       moved.changedMs = nowMs;
     }
+    // The files of a log expire together.
+    for (const files of Map.groupBy(stopped, ({ id }) => id).values()) {
+      const changedMs = Math.max(...files.map((file) => file.changedMs));
+      for (const file of files) file.changedMs = changedMs;
+    }
     stopped.sort((a, b) => b.changedMs - a.changedMs);
     let bytes = 0;
     let removed = 0;
@@ -116,14 +125,18 @@ export class ProofLogs {
     const found: { id: string; path: string; size: number; changedMs: number }[] = [];
     try {
       for await (const { name, isFile } of Deno.readDir(this.dir)) {
-        // Also list a proof log's temporary file, which a crash during a compaction can leave behind, and
-        // logs that were marked as damaged.
-        const base = [DRAFT_SUFFIX, DAMAGED_SUFFIX].find((end) => name.endsWith(`${SUFFIX}${end}`)) ?? "";
+        // Also list a proof log's temporary file, which a crash during a compaction can leave behind, its
+        // file of runs, and logs that were marked as damaged.
+        const base = [DRAFT_SUFFIX, RUNS_SUFFIX, DAMAGED_SUFFIX].find((end) =>
+          name.endsWith(`${SUFFIX}${end}`)
+        ) ?? "";
         const id = name.slice(0, name.length - base.length - SUFFIX.length);
         if (!isFile || name !== `${id}${SUFFIX}${base}` || !isId(id)) continue;
         const path = `${this.dir}/${name}`;
-        const { size, mtime } = await Deno.stat(path);
-        found.push({ id, path, size, changedMs: mtime?.getTime() ?? 0 });
+        const info = await Deno.stat(path).catch(ignoreMissing);
+        if (info !== undefined) {
+          found.push({ id, path, size: info.size, changedMs: info.mtime?.getTime() ?? 0 });
+        }
       }
     } catch (error) {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
@@ -147,6 +160,11 @@ function isId(id: string): boolean {
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
 const DRAFT_SUFFIX = ".new";
+/**
+ * Suffix of the file that has a log's checkpoint with `runs`. The log itself has the plain checkpoint, so that
+ * release 0.5.0 can still verify and continue it.
+ */
+const RUNS_SUFFIX = ".runs";
 /**
  * File name suffix for a workload's log of signed usage reports (proofs) that was set aside. A log is renamed
  * with this suffix if it reaches the size limit and is too damaged to be compacted.
@@ -233,7 +251,7 @@ export class ProofLog {
 
   /** Returns all complete lines of the proof log file. */
   async lines(): Promise<string[]> {
-    return await readLines(this.path);
+    return await readWithRuns(this.path);
   }
 
   /**
@@ -248,9 +266,16 @@ export class ProofLog {
   }
 
   async #compact({ identity, nowMs }: { identity: NodeIdentity; nowMs: number }): Promise<void> {
-    const lines = compact(await this.lines(), { identity, nowMs, keptBytes: this.#limit / 2 });
-    const bytes = new TextEncoder().encode(lines.map((line) => `${line}\n`).join(""));
-    await writeAtomically(this.path, bytes, { draft: `${this.path}${DRAFT_SUFFIX}` });
+    const before = await this.lines();
+    const [first, checkpoint, ...kept] = compact(before, { identity, nowMs, keptBytes: this.#limit / 2 });
+    if (checkpoint === before[1]) return;
+    const { runs: _, ...plain } = peekLine(checkpoint)!.body as CheckpointBody;
+    const bytes = encodeLines([first, entryLine(signBody(plain, identity)), ...kept]);
+    const draft = `${this.path}${DRAFT_SUFFIX}`;
+    // The previous checkpoint stays in the file of runs, in case the log is not replaced because of a crash.
+    const checkpoints = [before[1], checkpoint].filter((line) => throughOf(line) !== undefined);
+    await writeAtomically(`${this.path}${RUNS_SUFFIX}`, encodeLines(checkpoints), { draft });
+    await writeAtomically(this.path, bytes, { draft });
     this.#size = bytes.length;
   }
 
@@ -297,6 +322,25 @@ export async function readLines(path: string, fromByte = 0): Promise<string[]> {
   await file.seek(fromByte, Deno.SeekMode.Start);
   const bytes = await readAll(file, Math.max(0, (await file.stat()).size - fromByte));
   return decode(bytes.subarray(0, bytes.lastIndexOf(NEWLINE) + 1)).split("\n").slice(0, -1);
+}
+
+/** Reads the lines of a log, and replaces its plain checkpoint with the matching one from the file of runs. */
+async function readWithRuns(path: string): Promise<string[]> {
+  const lines = await readLines(path);
+  const through = throughOf(lines[1]);
+  if (through === undefined) return lines;
+  const checkpoints = await readLines(`${path}${RUNS_SUFFIX}`);
+  return lines.with(1, checkpoints.findLast((line) => throughOf(line) === through) ?? lines[1]);
+}
+
+/** Returns the hash of the last proof that a line replaces; undefined if the line is not a checkpoint. */
+function throughOf(line = ""): string | undefined {
+  const body = peekLine(line)?.body;
+  return body?.kind === "checkpoint" ? body.through : undefined;
+}
+
+function encodeLines(lines: readonly string[]): Uint8Array {
+  return new TextEncoder().encode(lines.map((line) => `${line}\n`).join(""));
 }
 
 /** Decodes UTF-8. Invalid bytes become replacement characters (U+FFFD), so that the line fails verification. */
@@ -357,6 +401,7 @@ export function compact(
     through: last.hash,
     dropped: dropped.reduce((folded, { hash }) => foldHash(folded, hash), older?.dropped ?? ZERO_HASH),
     at_ms: Math.max(nowMs, last.body.at_ms),
+    runs: tallyOf(entries.slice(0, keepFrom + 1).map((entry) => entry!)).replaced,
   };
   return [lines[0], entryLine(signBody(body, identity)), ...lines.slice(keepFrom)];
 }

@@ -144,7 +144,36 @@ Deno.test("a log stays valid and within its limit through compactions", () =>
     assert(verdict.result === "VALID");
     assert.equal(verdict.summary.count + verdict.summary.dropped, 60);
     assert.equal((await ProofLog.open(path, { maxBytes })).tail?.body.seq, 60);
-    assert.deepEqual([...Deno.readDirSync(dir)].map(({ name }) => name), ["a.jsonl"]);
+    assert.deepEqual([...Deno.readDirSync(dir)].map(({ name }) => name).sort(), ["a.jsonl", "a.jsonl.runs"]);
+  }));
+
+Deno.test("the totals survive compactions and a crash within one, and the log itself stays plain", () =>
+  inTempDir(async (dir) => {
+    const logs = new ProofLogs({ dir, log: silentLog, maxLogBytes: 8_000 });
+    const log = await logs.open("a");
+    const assertTotal = async (cpuUs: number) => {
+      const verdict = verifyLines(await logs.lines("a"), { claim: identity });
+      assert.equal(verdict.result === "VALID" && verdict.summary.cpuUs, cpuUs);
+    };
+    let before = "";
+    for (const [i, line] of testLog(identity, 20, (seq) => ({ generation: seq, cpu_us: 7 })).entries()) {
+      await log.append(JSON.parse(line), options);
+      const text = await Deno.readTextFile(log.path);
+      assert(!text.includes('"runs"'));
+      assert.deepEqual(await logs.lines("a", { isPlain: true }), text.split("\n").slice(0, -1));
+      if (!text.startsWith(before)) {
+        await Deno.writeTextFile(log.path, before);
+        await assertTotal(7 * i);
+        await Deno.writeTextFile(log.path, text);
+      }
+      await assertTotal(7 * (i + 1));
+      before = text;
+    }
+    assert.equal((await verdictOf(log.path)).result, "VALID");
+    await Deno.utime(`${log.path}.runs`, 0, 0);
+    assert.equal(await logs.sweep(new Set(), { nowMs: Date.now() }), 0);
+    await logs.sweep(new Set(), { nowMs: Date.now() + 1e9 });
+    assert.deepEqual([...Deno.readDirSync(dir)], []);
   }));
 
 Deno.test("a damaged log stays within its limit and invalid", () =>

@@ -1,5 +1,5 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { ServiceImpl } from "@connectrpc/connect";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type {
   ProofService,
   ProofSummarySchema,
@@ -30,6 +30,8 @@ export interface ProofServiceOptions {
   /** Finds a workload by id or name. Throws if the workload does not run on this node. */
   get(idOrName: string): Workload;
   observe: (observation: ProofObservation) => void;
+  /** Reports whether the calling node's release would reject a checkpoint that has `runs`. */
+  needsPlainLog(context: HandlerContext): boolean;
 }
 
 /** Returns the proof service for other nodes, which knows only this node's logs. */
@@ -52,7 +54,7 @@ export function proofService(options: ProofServiceOptions): ServiceImpl<typeof P
     },
     async export(request, context) {
       using _slot = slots.take(slotHolder(context));
-      return await exportOwnLog(request.id, options);
+      return await exportOwnLog(request.id, { ...options, isPlain: options.needsPlainLog(context) });
     },
   };
 }
@@ -60,10 +62,10 @@ export function proofService(options: ProofServiceOptions): ServiceImpl<typeof P
 /** Returns this node's proof log of a workload, with the node's identity. Throws `not-found`. */
 export async function exportOwnLog(
   idOrName: string,
-  options: ProofServiceOptions,
+  options: ProofServiceOptions & { isPlain?: boolean },
 ): Promise<{ workloadId: string; file: Uint8Array<ArrayBuffer> }> {
   const workloadId = await find(options, idOrName);
-  const lines = await options.recorder.lines(workloadId);
+  const lines = await options.recorder.lines(workloadId, { isPlain: options.isPlain });
   const text = exportText({ claim: options.identity, workload: workloadId, lines });
   return { workloadId, file: new TextEncoder().encode(text) };
 }

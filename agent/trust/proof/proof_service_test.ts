@@ -15,10 +15,10 @@ import { verifyLines } from "./verifier.ts";
 const identity = memoryIdentity();
 const stopped = "00000000000a";
 
-function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve()) {
+function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve(), isOldCaller = false) {
   const recorder = fake<ProofRecorder>({
     has: (id: string) => Promise.resolve(id === stopped),
-    lines: () => hold().then(() => lines),
+    lines: (_id, options) => hold().then(() => options?.isPlain ? ["plain"] : lines),
     verify: (workload: string, options: { wantedHash?: string }) =>
       Promise.resolve(verifyLines(lines, { claim: identity, workload, ...options })),
   });
@@ -26,7 +26,14 @@ function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolv
     if (id === "web") return { id: stopped } as Workload;
     throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
   };
-  const service = proofService({ recorder, identity, nodeName: "n1", get, observe() {} });
+  const service = proofService({
+    recorder,
+    identity,
+    nodeName: "n1",
+    get,
+    observe() {},
+    needsPlainLog: () => isOldCaller,
+  });
   return createClient(
     ProofService,
     createRouterTransport((router) => router.service(ProofService, service), {
@@ -45,6 +52,11 @@ Deno.test("proofs are found by name while running and by id after a stop", async
   }
   await assert.rejects(client.show({ id: "00000000000b" }), /Cannot find proofs of workload "00000000000b"/);
   await assert.rejects(client.export({ id: "../../etc/shadow" }), /id "..\/..\/etc\/shadow"/);
+});
+
+Deno.test("a node of an earlier release gets the plain log", async () => {
+  const { file } = await serve(testLog(identity, 1), undefined, true).export({ id: stopped });
+  assert.match(new TextDecoder().decode(file), /\nplain\n$/);
 });
 
 Deno.test("proofs per response and concurrent calls are bounded", async () => {

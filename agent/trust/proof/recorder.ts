@@ -127,7 +127,9 @@ export class ProofRecorder implements AsyncDisposable {
       }
     }
     this.#ticking = after.then(async () => {
-      await this.#sweep();
+      // No log expires yet. After a long downtime, the node must first learn which workloads still exist, and
+      // count the usage in their last proofs.
+      await this.#sweep({ retentionMs: Infinity });
       this.#noteGone(await logs.ids());
     }).catch((error) => {
       if (signal.aborted) return;
@@ -153,8 +155,8 @@ export class ProofRecorder implements AsyncDisposable {
   }
 
   /** Waits for all queued operations on a workload's proof log, then returns the log's lines. */
-  lines(id: string): Promise<string[]> {
-    return this.#queue.run(id, () => this.#options.logs.lines(id));
+  lines(id: string, options?: { isPlain?: boolean }): Promise<string[]> {
+    return this.#queue.run(id, () => this.#options.logs.lines(id, options));
   }
 
   /**
@@ -364,12 +366,12 @@ export class ProofRecorder implements AsyncDisposable {
     }
   }
 
-  async #sweep(): Promise<void> {
+  async #sweep({ retentionMs }: { retentionMs?: number } = {}): Promise<void> {
     const { workloads, logs, monotonicMs, nowMs, log } = this.#options;
     if (monotonicMs() - this.#sweptMs < SWEEP_INTERVAL_MS) return;
     this.#sweptMs = monotonicMs();
     const live = new Set([...workloads.list().map(({ id }) => id), ...this.#tracked.keys()]);
-    const removed = await logs.sweep(live, { nowMs: nowMs() });
+    const removed = await logs.sweep(live, { nowMs: nowMs(), retentionMs });
     if (removed > 0) log.info("removed expired proof logs of stopped workloads", { removed });
   }
 }

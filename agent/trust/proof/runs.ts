@@ -8,9 +8,11 @@ import {
   type VerifyProofResponse,
   VerifyProofResponseSchema,
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import type { Span } from "./body.ts";
 import { peekLine } from "./entry.ts";
 import { originOf } from "./log.ts";
 import { summaryMessage, verdictMessage } from "./proof_service.ts";
+import { tallyOf } from "./tally.ts";
 import type { ProofVerdict } from "./verifier.ts";
 
 /** The proofs that one node has of one workload. */
@@ -20,40 +22,17 @@ export interface NodeLog {
   lines: readonly string[];
 }
 
-/** Consecutive generations of a workload, including both ends. */
-interface Span {
-  from: number;
-  to: number;
-}
-
 /**
- * Describes the runs of one workload whose last proof is in none of its logs. Each start raises the
+ * Describes the runs of one workload that none of its logs accounts for. Each start raises the
  * generation by one, on whichever node. `newest` is the highest generation that is known to have run.
  */
 export function missingRuns(logs: readonly Pick<NodeLog, "lines">[], newest = 0): string[] {
-  const covered: Span[] = [];
-  const missing: string[] = [];
-  for (const { lines } of logs) {
-    // The chain shows that nothing is missing between the workload's arrival on the node and its stop.
-    let stay: Span | undefined;
-    let isAfterCheckpoint = false;
-    for (const body of lines.flatMap((line) => peekLine(line)?.body ?? [])) {
-      if (body.kind === "checkpoint") {
-        isAfterCheckpoint = true;
-        continue;
-      }
-      const { generation, kind } = body;
-      if (stay === undefined) covered.push(stay = { from: generation, to: generation });
-      if (isAfterCheckpoint && generation > stay.to) {
-        missing.push(`a checkpoint has replaced the proofs of ${spanText(stay.to, generation - 1)}`);
-      }
-      stay.to = generation;
-      isAfterCheckpoint = false;
-      if (kind === "stop" || kind === "gone") stay = undefined;
-    }
-  }
+  const tallies = logs.map(({ lines }) => tallyOf(lines.flatMap((line) => peekLine(line) ?? [])));
+  const missing = tallies.flatMap(({ lost }) => lost)
+    .map((span) => `a checkpoint of an earlier release has replaced the proofs of ${spanText(...span)}`);
+  const covered: Span[] = tallies.flatMap(({ stays }) => stays).sort(([a], [b]) => a - b);
   let next = 1;
-  for (const { from, to } of [...covered.sort((a, b) => a.from - b.from), { from: newest + 1, to: 0 }]) {
+  for (const [from, to] of [...covered, [newest + 1, 0]]) {
     if (from > next) missing.push(`the proofs of ${spanText(next, from - 1)} are missing`);
     next = Math.max(next, to + 1);
   }

@@ -7,7 +7,8 @@ import {
   type ProofBody,
   ZERO_HASH,
 } from "./body.ts";
-import { type ProofEntry, readLine } from "./entry.ts";
+import { type ProofEntry, type ReadEntry, readLine } from "./entry.ts";
+import { RunTally } from "./tally.ts";
 
 /** Result of the verification of a proof log. */
 export type ProofVerdict =
@@ -75,8 +76,7 @@ class LogVerifier {
   #hasWanted = false;
   #hasAnnounced = false;
   #count = 0;
-  #cpuUs = 0;
-  #wallMs = 0;
+  readonly #tally = new RunTally();
 
   constructor(options: VerifierOptions) {
     this.#options = options;
@@ -97,7 +97,7 @@ class LogVerifier {
     if (this.#verdict !== undefined) return false;
     this.#line++;
     const read = readLine(line);
-    const problem = "reason" in read ? read.reason : this.#signerProblem(read.key) ??
+    const problem = "reason" in read ? read.reason : this.#signerProblem(read) ??
       ("entry" in read ? this.#take(read.entry) : this.#bridge(read.checkpoint.body));
     if (problem === undefined) return true;
     const seq = "entry" in read ? read.entry.body.seq : this.#nextSeq;
@@ -131,8 +131,8 @@ class LogVerifier {
         lastHash: last.hash,
         count: this.#count,
         dropped: last.body.seq - this.#count,
-        cpuUs: this.#cpuUs,
-        wallMs: this.#wallMs,
+        cpuUs: this.#tally.cpuUs,
+        wallMs: this.#tally.wallMs,
       },
     };
   }
@@ -145,11 +145,12 @@ class LogVerifier {
     return { result: "INVALID", reason, line: this.#line, seq: this.#nextSeq };
   }
 
-  #signerProblem(key: Uint8Array): string | undefined {
-    const index = this.#keys.findIndex((each) => isSameBytes(each, key));
+  #signerProblem(read: ReadEntry): string | undefined {
+    const index = this.#keys.findIndex((each) => isSameBytes(each, read.key));
     if (index < 0) return "it is signed by a key that is not the node's";
     if (index < this.#keyIndex) return "it is signed by a key that the node had already replaced";
-    this.#keyIndex = index;
+    // A checkpoint is signed later than the proofs that follow it.
+    if ("entry" in read) this.#keyIndex = index;
     return undefined;
   }
 
@@ -158,9 +159,7 @@ class LogVerifier {
     const problem = this.#chainProblem(entry) ?? contradiction(body) ??
       (this.#last && contradictionBetween(this.#last.body, body));
     if (problem !== undefined) return problem;
-    const isSameRun = this.#last?.body.generation === body.generation;
-    this.#cpuUs += body.cpu_us - (isSameRun ? this.#last!.body.cpu_us : 0);
-    this.#wallMs += body.wall_ms - (isSameRun ? this.#last!.body.wall_ms : 0);
+    this.#tally.add(body);
     this.#hasAnnounced ||= entry.hash === this.#options.announced?.hash;
     this.#hasWanted ||= entry.hash === this.#options.wantedHash;
     this.#count++;
@@ -206,6 +205,7 @@ class LogVerifier {
     const seq = this.#options.announced?.seq ?? 0;
     this.#hasAnnounced ||= seq >= checkpoint.from_seq && seq <= checkpoint.to_seq;
     this.#checkpoint = checkpoint;
+    this.#tally.add(checkpoint);
     return undefined;
   }
 }

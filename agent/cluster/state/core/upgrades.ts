@@ -17,6 +17,8 @@ export const CLOSED_PORTS_LEVEL = 2;
 export const INHERITED_SETTINGS_LEVEL = 2;
 /** The feature level from which a node deletes its logs and builds of a purged scope. */
 export const SCOPE_PURGE_LEVEL = 2;
+/** The feature level from which a node accepts `runs` in the checkpoint of a proof log. */
+export const CHECKPOINT_RUNS_LEVEL = 2;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {
