@@ -190,6 +190,7 @@ Deno.test("a damaged log stays within its limit and invalid", () =>
     assert.deepEqual([...Deno.readDirSync(dir)].map(({ name }) => name).sort(), [
       "a.jsonl",
       "a.jsonl.damaged",
+      "a.jsonl.runs",
     ]);
   }));
 

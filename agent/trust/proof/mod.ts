@@ -118,8 +118,10 @@ export function openProofs(
       const claimOf = (nodeId: string) => verifiedClaim(core, nodeId);
       isInCluster = (id) => core.find(id).kind === "found";
       const random = systemRandom();
-      const needsPlainLog = (context: HandlerContext) =>
-        featureLevelOf(core.node(callerOf(context).nodeId)?.header?.tags ?? {}) < CHECKPOINT_RUNS_LEVEL;
+      const needsPlainLog = (context: HandlerContext) => {
+        const caller = core.nodes().find(({ id }) => id === callerOf(context).nodeId);
+        return featureLevelOf(caller?.header?.tags ?? {}) < CHECKPOINT_RUNS_LEVEL;
+      };
       const ownLogs = {
         recorder,
         identity,

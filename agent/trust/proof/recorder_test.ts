@@ -19,6 +19,7 @@ import {
   specObject,
   TELL_DELAY_MS,
 } from "./recorder.ts";
+import { testLog } from "./testing.ts";
 
 const INTERVAL_MS = 60_000;
 
@@ -347,6 +348,22 @@ Deno.test("logs of stopped workloads expire", () =>
     await node.pass(10 * INTERVAL_MS);
     assert.deepEqual(await node.logs.ids(), []);
     assert.equal((await node.recorder.verify(id)).result, "UNKNOWN");
+    await node.stop();
+  }));
+
+Deno.test("no log expires right after a long downtime", () =>
+  inTempDir(async (dir) => {
+    const path = `${dir}/proofs/00000000000a.jsonl`;
+    const identity = memoryIdentity();
+    await Deno.mkdir(`${dir}/proofs`);
+    await Deno.writeTextFile(path, `${testLog(identity, 1, () => ({ kind: "stop" }))[0]}\n`);
+    const clock = new FakeClock();
+    clock.nowMs = Date.now() + 25 * 3_600_000;
+    const node = await startRecorder(dir, { identity, clock });
+    await node.quiet();
+    assert.deepEqual(await node.logs.ids(), ["00000000000a"]);
+    await node.pass(10 * INTERVAL_MS);
+    assert.deepEqual(await node.logs.ids(), []);
     await node.stop();
   }));
 

@@ -18,19 +18,31 @@ import { UsageTotals } from "./totals.ts";
 /** Maximum total size of the records in an export, in bytes. The rest of a sealed file is room for identities. */
 export const MAX_EXPORTED_BYTES = MAX_SEALED_BYTES - (32 << 20);
 
+/**
+ * The records of all running exports may take this fraction of the node's memory. Until it is sent, an export
+ * takes about six times the size of its records.
+ */
+const MEMORY_SHARE = 1 / 24;
+
+/** Total size of the records that the running exports of this process hold, in bytes. */
+let heldBytes = 0;
+
 export interface ExportOptions extends UsageReader {
   usage: Pick<ClusterUsage, "read">;
   identity: NodeIdentity;
+  /** Maximum total size of the records of all running exports, in bytes. */
   maxBytes?: number;
 }
 
 /** Returns the file for a query. Throws like `ClusterUsage.read`, and `exhausted` if it would be too large. */
 export async function exportUsage(
   query: UsageQuery,
-  { usage, identity, maxBytes = MAX_EXPORTED_BYTES, ...reader }: ExportOptions,
+  { usage, identity, maxBytes = maxHeldBytes(), ...reader }: ExportOptions,
 ): Promise<Uint8Array<ArrayBuffer>> {
   const linesByIdentity = new Map<string, string[]>();
   let bytes = 0;
+  using held = new DisposableStack();
+  held.defer(() => heldBytes -= bytes);
   const { period, gaps } = await usage.read(query, {
     ...reader,
     onRecords({ identity, records }) {
@@ -39,9 +51,14 @@ export async function exportUsage(
       for (const { line } of records) {
         lines.push(line);
         bytes += line.length + 1;
+        heldBytes += line.length + 1;
       }
-      if (bytes <= maxBytes) return;
-      const reason = `it is larger than ${maxBytes >> 20} MiB; choose a shorter period, or one application`;
+      if (heldBytes <= maxBytes) return;
+      const reason = bytes > maxBytes
+        ? `it is larger than this node's limit of ${
+          maxBytes >> 20
+        } MiB; choose a shorter period, or one application`
+        : "other exports are using the memory for it; try again when they have finished";
       throw new RuntimeError("exhausted", `Cannot export usage: ${reason}`);
     },
   });
@@ -58,6 +75,10 @@ export async function exportUsage(
   }) as Record<string, CanonicalValue>;
   const about = { ...stated, subject: query.name || (reader.scope?.name ?? "") };
   return sealFile({ format: USAGE_FORMAT, about, sections }, { identity, nowMs: Date.now() });
+}
+
+function maxHeldBytes(): number {
+  return Math.min(MAX_EXPORTED_BYTES, Deno.systemMemoryInfo().total * MEMORY_SHARE);
 }
 
 /**

@@ -55,3 +55,10 @@ Deno.test("the exporting node cannot repeat, change or invent another node's usa
 Deno.test("an export of usage has a maximum size", async () => {
   await assert.rejects(testExport(nodes, { days, maxBytes: 2_000 }), { code: "exhausted" });
 });
+
+Deno.test("concurrent exports of usage share the maximum size", async () => {
+  const options = { days, maxBytes: (await testExport(nodes, { days })).length };
+  const results = await Promise.allSettled([testExport(nodes, options), testExport(nodes, options)]);
+  assert.match(results.find((each) => each.status === "rejected")?.reason.message, /other exports/);
+  await testExport(nodes, options);
+});
