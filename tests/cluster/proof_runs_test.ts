@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { NameOwners } from "../../agent/trust/usage/owners.ts";
-import { PROOFS_DIR } from "../../agent/trust/proof/log.ts";
+import { ProofLogs, PROOFS_DIR } from "../../agent/trust/proof/log.ts";
+import { testLog } from "../../agent/trust/proof/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine, withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
@@ -74,6 +76,18 @@ Deno.test("proofs follow a workload through moves, deploys and its removal", asy
     await ok(n3, "proof", "export", id, "--output", file);
     const { result, parts } = await verify(n3, file);
     assert.deepEqual([result, parts.length], ["VALID", 2]);
+  });
+
+  await t.step("another node counts the runs that a checkpoint has replaced", async () => {
+    const { identity, dataDir } = n1;
+    const logs = new ProofLogs({ dir: `${dataDir}/${PROOFS_DIR}`, log: silentLog, maxLogBytes: 8_000 });
+    const log = await logs.open("00000000000a");
+    for (const line of testLog(identity, 10, (generation) => ({ generation, cpu_us: 7 }))) {
+      await log.append(JSON.parse(line), { identity, nowMs: 0 });
+    }
+    assert((await log.lines()).length < 10);
+    const { result, cpuUs } = await verify(n3, "00000000000a");
+    assert.deepEqual([result, cpuUs], ["VALID", 70]);
   });
 
   await t.step("a service has the proofs of its replaced replicas", async () => {
