@@ -80,7 +80,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await accessible(page, "a workload");
     await page.click("Search in the log");
     await page.tab.keyboard.sendCharacter("line 7");
-    await page.sees(/\d+ lines/);
+    await page.sees(/^\d+ lines?$/m);
     assert.doesNotMatch(await page.text(), /line 8/);
   });
 
