@@ -10,6 +10,8 @@ import { LogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
+import { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { UsageService } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 
@@ -37,6 +39,8 @@ export const api = {
   loss: createClient(LossService, transport),
   previews: createClient(PreviewService, transport),
   terminals: createClient(TerminalService, transport),
+  tokens: createClient(TokenService, transport),
+  usage: createClient(UsageService, transport),
   volumes: createClient(VolumeService, transport),
   certificates: createClient(CertificateService, transport),
 };

@@ -103,6 +103,18 @@ export class Cluster {
     return this.nodes.get(id)?.name ?? id;
   }
 
+  /** Returns the workload with this id, or else the newest one with this title. */
+  findWorkload(idOrTitle: string): WorkloadView | undefined {
+    return this.workloads.get(idOrTitle) ??
+      this.workloads.values().filter((each) => titleOf(each) === idOrTitle).toArray()
+        .sort((a, b) => Number(b.createdAtMs - a.createdAtMs)).at(0);
+  }
+
+  /** Reports whether this page has seen a workload with this id or title disappear. */
+  hasSeenGo(idOrTitle: string): boolean {
+    return this.#goneTitles.has(idOrTitle) || this.#goneTitles.values().some((title) => title === idOrTitle);
+  }
+
   /** Returns the title of a workload, even if the workload no longer exists. */
   workloadTitle(id: string): string {
     const workload = this.workloads.get(id);

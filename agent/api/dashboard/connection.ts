@@ -1,5 +1,6 @@
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { api, isLoggedOut } from "./api.ts";
+import { caller } from "./caller.ts";
 import { Cluster } from "./cluster.ts";
 import { MetricsStore } from "./metrics.ts";
 import { untilSilent } from "./silence.ts";
@@ -8,6 +9,8 @@ const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 4_000;
 /** Delay after which a hidden page disconnects from the agent, in milliseconds. */
 const HIDDEN_MS = 5_000;
+/** Timeout of the call that asks what the session's token permits, in milliseconds. */
+const CALLER_TIMEOUT_MS = 15_000;
 
 /** State of the connection to the agent. */
 export type ConnectionStatus = "connecting" | "connected" | "lost" | "logged-out";
@@ -48,6 +51,10 @@ export class Connection {
       try {
         const updates = untilSilent((signal) => api.dashboard.watch({}, { signal }), stream.signal);
         for await (const update of updates) {
+          if (isFirst) {
+            const signal = AbortSignal.any([stream.signal, AbortSignal.timeout(CALLER_TIMEOUT_MS)]);
+            caller.update(await api.tokens.show({}, { signal }));
+          }
           this.cluster.apply(update, { isFirst, nowMs: Date.now() });
           isFirst = false;
           this.#become("connected");

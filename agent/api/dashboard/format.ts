@@ -16,6 +16,17 @@ export function formatMib(mib: number): string {
   return formatBytes(mib * 2 ** 20);
 }
 
+const AMOUNT = new Intl.NumberFormat("en-GB", {
+  maximumSignificantDigits: 3,
+  maximumFractionDigits: 0,
+  roundingPriority: "morePrecision",
+});
+
+/** Formats a number with at least three significant digits, such as "0.0421" or "12,345". */
+export function formatAmount(amount: number): string {
+  return AMOUNT.format(amount);
+}
+
 /** Formats a duration in a single unit, such as "5 min". */
 export function formatDuration(ms: number): string {
   const seconds = Math.max(0, Math.round(ms / 1000));

@@ -51,7 +51,7 @@ function View({ route: [view, name], connection: { cluster } }: { route: Route; 
     case "workloads":
       return name === undefined
         ? <WorkloadList cluster={cluster} />
-        : <WorkloadPage cluster={cluster} id={name} key={name} />;
+        : <WorkloadPage cluster={cluster} name={name} key={name} />;
     case "apps":
       return name === undefined
         ? <AppList cluster={cluster} />

@@ -4,6 +4,7 @@ import {
   GetUsageResponseSchema,
   UsageService,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
+import { gapText } from "../../../runtime/lib/wording/usage_text.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -57,9 +58,8 @@ export function usageText(report: GetUsageResponse): string {
   const totals = rows.length > 0
     ? `Usage ${period}:\n${formatTable(header, rows)}`
     : `No usage is recorded ${period}.\n`;
-  const gaps = report.gaps.map(({ node, sinceMs, untilMs, reason }) =>
-    `Gap: the usage on node "${printable(node)}" from ${minute(sinceMs)} to ${minute(untilMs)} is missing: ` +
-    `${printable(reason)}\n`
+  const gaps = report.gaps.map((gap) =>
+    `${gapText({ ...gap, node: printable(gap.node), reason: printable(gap.reason) }, minute)}\n`
   );
   return totals + gaps.join("");
 }

@@ -1,5 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { caller, type MethodName } from "../caller.ts";
 import type { Outcome } from "../outcomes.ts";
 import { type Action, actions, type RunOptions, useActions } from "./actions.ts";
 import { Icon, type IconName } from "./icon.tsx";
@@ -8,6 +9,8 @@ import { type Preview, usePlan, type Values } from "./use_plan.ts";
 
 export interface ActionProps<Plan = undefined> {
   label: string;
+  /** The API method that performs the action. The button is left out if the token may not call it. */
+  needs?: MethodName;
   icon?: IconName;
   /** Title of the dialog, and of the action's notices. It can be a question. */
   title: string;
@@ -30,7 +33,8 @@ let open: <Plan>(props: ActionProps<Plan>) => void = () => {};
  * So no update of the cluster resets a field, changes what the user confirms, or closes the dialog.
  */
 export function ActionButton<Plan = undefined>(props: ActionProps<Plan>) {
-  const { label, icon, isDestructive, isPrimary } = props;
+  const { label, icon, isDestructive, isPrimary, needs } = props;
+  if (needs !== undefined && !caller.may(needs)) return null;
   return (
     <button
       type="button"

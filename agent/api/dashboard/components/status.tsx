@@ -51,6 +51,18 @@ export function Status({ status, tone = toneOf(status) }: { status: string; tone
   return <span class={`status ${tone}`}>{status.replaceAll("-", " ")}</span>;
 }
 
+/** One figure in a list of the class "tiles". */
+export function Tile({ title, value, detail }: { title: string; value: string; detail?: string }) {
+  return (
+    <div>
+      <dt>{title}</dt>
+      <dd>
+        <strong>{value}</strong> <small>{detail}</small>
+      </dd>
+    </div>
+  );
+}
+
 /** Bar that shows the used fraction of a resource. */
 export function Meter({ title, share, text }: { title: string; share: number; text: string }) {
   const width = Math.min(1, Math.max(0, share || 0));

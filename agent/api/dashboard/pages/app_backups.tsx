@@ -2,8 +2,11 @@ import { useState } from "preact/hooks";
 import type { AppMoment } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { api } from "../api.ts";
+import type { Cluster } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
+import { formatTime } from "../format.ts";
+import { volumeTitleIn } from "./volume_title.ts";
 import { backupWarnings, restoreWarnings } from "../outcomes.ts";
 import { consentOf, previewOf } from "../components/preview.tsx";
 
@@ -13,19 +16,23 @@ import { consentOf, previewOf } from "../components/preview.tsx";
 const REFRESH_MS = 30_000;
 
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
-export function AppBackups({ application }: { application: string }) {
+export function AppBackups({ cluster, application }: { cluster: Cluster; application: string }) {
   const [madeAtMs, setMadeAtMs] = useState<bigint>();
   const { value, problem, isDenied } = useFetched(
     (signal) => api.apps.listBackups({ application }, { signal }),
     `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
   );
-  // Hide the section if the client's token may not list backups, as is the case for scoped tokens.
+  const listed = useFetched((signal) => api.volumes.list({}, { signal }), value?.moments.at(-1)?.atMs);
+  const titleOf = (name: string) =>
+    value?.coveredFolders[name] ?? volumeTitleIn(listed.value?.volumes ?? [], name);
+  // Hide the section if the client's token may not list backups.
   if (isDenied) return null;
   return (
     <section>
       <h2>Backups</h2>
       <ActionButton
         label="Back up"
+        needs="AppService/Backup"
         icon="disk"
         title={`Back up ${application}?`}
         confirm="Back up now"
@@ -54,9 +61,10 @@ export function AppBackups({ application }: { application: string }) {
           <RestorePoint
             key={String(restorePoint.atMs)}
             application={application}
+            nowMs={cluster.agentTime(Date.now())}
             restorePoint={{
               ...restorePoint,
-              volumes: restorePoint.volumes.map((name) => value.coveredFolders[name] ?? name),
+              volumes: restorePoint.volumes.map(titleOf),
             }}
           />
         ))}
@@ -66,28 +74,31 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, restorePoint: { atMs, volumes, nodes, isLost } }: {
+  { application, nowMs, restorePoint: { atMs, volumes, nodes, isLost } }: {
     application: string;
+    nowMs: number;
     restorePoint: AppMoment;
   },
 ) {
   const date = new Date(Number(atMs));
+  const time = formatTime(Number(atMs), nowMs);
   return (
     <li>
       <div class="head">
         <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
-        <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
+        <time dateTime={date.toISOString()}>{time}</time>
         {isLost ? <span class="problem">Cannot be restored: a backup file is damaged</span> : (
           <ActionButton
             label="Restore"
+            needs="AppService/Restore"
             isDestructive
-            title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
+            title={`Restore the data of ${application} from the backup of ${time}?`}
             confirm={`Restore ${application}`}
             preview={previewOf((_form, call) => api.previews.restore({ application, atMs }, call))}
             run={async (_form, { plan, call }) => {
               const done = await api.apps.restore({ application, atMs: plan.atMs, ...consentOf(plan) }, call);
               return {
-                text: `${application} was restored from the backup of ${date.toLocaleString()}`,
+                text: `${application} was restored from the backup of ${time}`,
                 warnings: restoreWarnings(done),
               };
             }}

@@ -1,5 +1,6 @@
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppState, ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { linkTo } from "../route.ts";
 import { Icon } from "../components/icon.tsx";
@@ -34,7 +35,12 @@ export function AppCards({ cluster, limit = Infinity }: { cluster: Cluster; limi
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.length === 0 && (
         <p class="empty">
-          No application yet. <code>hypercore up</code> starts the one in your <code>compose.yaml</code>.
+          No application {caller.scope !== "" && `of “${caller.scope}” `}yet.{" "}
+          {caller.may("AppService/Deploy") && (
+            <>
+              <code>hypercore up</code> starts the one in your <code>compose.yaml</code>.
+            </>
+          )}
         </p>
       )}
       <ul class="cards wide">{shown.map((app) => <AppCard key={app.name} app={app} />)}</ul>
@@ -62,16 +68,23 @@ function AppCard(
           <li key={service.name}>
             <span>{service.name}</span>
             <small>{service.image}</small>
-            <span class={service.ready < service.replicas ? "warn" : "good"}>
-              {service.ready} of {service.replicas}{" "}
-              ready{service.sleeping > 0 && `, ${service.sleeping} sleeping`}
-            </span>
+            <Readiness service={service} />
           </li>
         ))}
       </ul>
       <small>Revision {String(revision)}</small>
       <Urls urls={urls} privateUrls={privateUrls} />
     </li>
+  );
+}
+
+/** Says how many replicas of a service are ready. */
+export function Readiness({ service: { ready, replicas, sleeping } }: { service: ServiceState }) {
+  if (replicas === 0) return <span class="idle">no replicas</span>;
+  return (
+    <span class={ready < replicas ? "warn" : "good"}>
+      {ready} of {replicas} ready{sleeping > 0 && `, ${sleeping} sleeping`}
+    </span>
   );
 }
 

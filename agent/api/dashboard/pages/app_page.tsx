@@ -5,8 +5,9 @@ import { api } from "../api.ts";
 import { AppBackups } from "./app_backups.tsx";
 import { AppCopies } from "./app_copies.tsx";
 import { AppLog, type LogChoice } from "./app_log.tsx";
+import { AppUsage } from "./app_usage.tsx";
 import { Incidents } from "./incident_list.tsx";
-import { Urls, versionOf } from "./app_list.tsx";
+import { Readiness, Urls, versionOf } from "./app_list.tsx";
 import type { Cluster } from "../cluster.ts";
 import { formatTime } from "../format.ts";
 import { followRollout } from "../outcomes.ts";
@@ -71,7 +72,8 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       )}
       <h2>Replicas</h2>
       <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica is running.</p>} />
-      {hasData && <AppBackups application={name} />}
+      {app && <AppUsage cluster={cluster} application={name} />}
+      {hasData && <AppBackups cluster={cluster} application={name} />}
       {app && app.revisions.length > 0 && (
         <>
           <h2>Deployments</h2>
@@ -92,14 +94,13 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
 }
 
 function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
-  const { replicas, ready, image } = service;
   return (
     <li class="card">
       <div class="head">
         <strong>{service.name}</strong>
-        <span class={ready < replicas ? "warn" : "good"}>{ready} of {replicas} ready</span>
+        <Readiness service={service} />
       </div>
-      <small>{image}</small>
+      <small>{service.image}</small>
       {service.stopReason !== "" && <p class="problem">{service.name}: {service.stopReason}</p>}
       <ServiceActions application={name} service={service} />
     </li>
@@ -126,6 +127,7 @@ function Revision(
         {status === "replaced" && (
           <ActionButton
             label="Roll back"
+            needs="AppService/Rollback"
             title={`Roll ${name} back to revision ${number}?`}
             confirm="Roll back"
             preview={previewOf((_form, call) =>
@@ -150,6 +152,7 @@ function AppActions({ name }: { name: string }) {
     <>
       <ActionButton
         label="Restart all"
+        needs="AppService/Restart"
         icon="restart"
         title={`Restart all replicas of ${name}?`}
         confirm="Restart"
@@ -161,6 +164,7 @@ function AppActions({ name }: { name: string }) {
       />
       <ActionButton
         label="Remove"
+        needs="AppService/Remove"
         icon="stop"
         isDestructive
         title={`Remove ${name}?`}

@@ -1,7 +1,8 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Tone } from "../components/status.tsx";
-import { formatDuration, formatNames } from "../format.ts";
+import { formatDuration, formatNames, formatTime } from "../format.ts";
+import { volumeTitleIn } from "./volume_title.ts";
 
 /** A volume or directory of an application, and how well the data is protected against the loss of a node. */
 export interface AppData {
@@ -41,11 +42,12 @@ export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
       ? mirrored(copies[key], { ...facts, volume })
       : single(volumes[key], { ...facts, volume, isFolder: key.startsWith("/") });
     const restored = key in restoredAtMs
-      ? [`It was restored from the backup of ${new Date(Number(restoredAtMs[key])).toLocaleString()}.`]
+      ? [`It was restored from the backup of ${formatTime(Number(restoredAtMs[key]), facts.nowMs)}.`]
       : [];
+    const title = volumeTitleIn(facts.volumes, key);
     return {
       key,
-      title: titleOf(key),
+      title: title.startsWith("/") ? `Directory ${title}` : title,
       services: users.map(({ service }) => service.name),
       ...safety,
       notes: [...safety.notes, ...restored, ...(volume?.warnings ?? []).map((text) => `Warning: ${text}.`)],
@@ -116,8 +118,4 @@ function single(
     places: [{ node, state: isDown ? "unreachable" : "", tone: isDown ? "bad" : "idle" }],
     notes,
   };
-}
-
-function titleOf(key: string): string {
-  return key.startsWith("/") ? `Directory ${key}` : key;
 }

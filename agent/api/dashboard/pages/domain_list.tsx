@@ -1,6 +1,7 @@
 import type { DomainStatus } from "../../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { formatDuration } from "../format.ts";
 import { Status } from "../components/status.tsx";
@@ -52,12 +53,15 @@ export function DomainList({ cluster }: { cluster: Cluster }) {
         !item.used || item.renewsAtMs === 0n ? "–" : `in ${formatDuration(Number(item.renewsAtMs) - nowMs)}`,
     },
     { title: "Problem", cell: (item) => item.problem && <span class="bad">{item.problem}</span> },
-    {
+  ];
+  if (caller.may("CertificateService/Renew")) {
+    columns.push({
       title: "Action",
       cell: ({ name, used }) =>
         used && (
           <ActionButton
             label="Renew"
+            needs="CertificateService/Renew"
             title={`Order a new certificate for ${name}?`}
             confirm="Renew"
             run={async (_form, { call }) => {
@@ -68,8 +72,8 @@ export function DomainList({ cluster }: { cluster: Cluster }) {
             <p>Certificate authorities limit the number of orders per week.</p>
           </ActionButton>
         ),
-    },
-  ];
+    });
+  }
   return (
     <>
       <h1>Domains</h1>
@@ -81,7 +85,7 @@ export function DomainList({ cluster }: { cluster: Cluster }) {
           items={value}
           keyOf={(item) => item.name}
           textOf={(item) => `${item.name} ${item.issuer}`}
-          empty={<p>No workload has a domain of its own.</p>}
+          empty={<p>No workload {caller.scope !== "" && `of “${caller.scope}” `}has a domain of its own.</p>}
         />
       )}
     </>

@@ -1,3 +1,4 @@
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
@@ -5,7 +6,7 @@ import { Chart } from "../components/chart.tsx";
 import { formatBytes, formatCpus, formatMib, formatMs, formatRate } from "../format.ts";
 import { followMoves } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
-import { Status } from "../components/status.tsx";
+import { Status, Tile } from "../components/status.tsx";
 import { WorkloadTable } from "./workload_list.tsx";
 import { previewOf } from "../components/preview.tsx";
 
@@ -34,28 +35,38 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
           </div>
         )}
       </div>
-      <div class="charts">
-        <Chart
-          title="CPU"
-          values={history.cpus.map((busy) => busy / cpus)}
-          now={metrics.cpus / cpus}
-          limit={1}
-          format={formatCpus}
-        />
-        <Chart
-          title="Memory"
-          values={history.memoryMib}
-          now={metrics.memoryMib}
-          limit={Number(measured?.memoryBytes ?? 0) / 2 ** 20}
-          format={formatMib}
-        />
-        <Chart
-          title="Requests received"
-          values={history.requests}
-          now={metrics.requests}
-          format={formatRate}
-        />
-      </div>
+      {caller.scope === ""
+        ? (
+          <div class="charts">
+            <Chart
+              title="CPU"
+              values={history.cpus.map((busy) => busy / cpus)}
+              now={metrics.cpus / cpus}
+              limit={1}
+              format={formatCpus}
+            />
+            <Chart
+              title="Memory"
+              values={history.memoryMib}
+              now={metrics.memoryMib}
+              limit={Number(measured?.memoryBytes ?? 0) / 2 ** 20}
+              format={formatMib}
+            />
+            <Chart
+              title="Requests received"
+              values={history.requests}
+              now={metrics.requests}
+              format={formatRate}
+            />
+          </div>
+        )
+        : (
+          // A token with a scope gets neither the node's history nor the requests of other workloads.
+          <dl class="tiles">
+            <Tile title="CPU" value={formatCpus(metrics.cpus / cpus)} />
+            <Tile title="Memory" value={formatMib(metrics.memoryMib)} />
+          </dl>
+        )}
       <dl class="attributes">
         <dt>Address</dt>
         <dd>{node.address}</dd>
@@ -84,7 +95,17 @@ export function NodePage({ cluster, name }: { cluster: Cluster; name: string }) 
         )}
       </dl>
       <h2>Workloads</h2>
-      <WorkloadTable cluster={cluster} workloads={workloads} empty={<p>This node runs nothing.</p>} />
+      <WorkloadTable
+        cluster={cluster}
+        workloads={workloads}
+        empty={
+          <p>
+            {caller.scope === ""
+              ? "This node runs nothing."
+              : `No workload of “${caller.scope}” runs on this node.`}
+          </p>
+        }
+      />
     </>
   );
 }
@@ -94,6 +115,7 @@ function NodeActions({ cluster, name, cordoned }: { cluster: Cluster; name: stri
     return (
       <ActionButton
         label="Uncordon"
+        needs="ClusterAdminService/Cordon"
         title={`Accept workloads on ${name} again?`}
         confirm="Uncordon"
         run={async (_form, { call }) => {
@@ -107,6 +129,7 @@ function NodeActions({ cluster, name, cordoned }: { cluster: Cluster; name: stri
     <>
       <ActionButton
         label="Cordon"
+        needs="ClusterAdminService/Cordon"
         title={`Keep new workloads away from ${name}?`}
         confirm="Cordon"
         preview={previewOf((_form, call) => api.previews.cordon({ node: name }, call))}
@@ -117,6 +140,7 @@ function NodeActions({ cluster, name, cordoned }: { cluster: Cluster; name: stri
       />
       <ActionButton
         label="Drain"
+        needs="ClusterAdminService/Drain"
         icon="move"
         title={`Move all workloads away from ${name}?`}
         confirm="Drain"

@@ -1,10 +1,10 @@
-import type { ComponentChildren } from "preact";
 import type { NodeView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
 import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
-import { Meter, Status } from "../components/status.tsx";
+import { Meter, Status, Tile } from "../components/status.tsx";
 import { AppCards } from "./app_list.tsx";
 import { ProblemList } from "./problem_list.tsx";
 import { Incidents } from "./incident_list.tsx";
@@ -38,6 +38,9 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   return (
     <>
       <h1>Cluster</h1>
+      {caller.scope !== "" && (
+        <p class="hint">Your token sees only the applications and workloads of “{caller.scope}”.</p>
+      )}
       <ProblemList cluster={cluster} />
       <h2>Applications</h2>
       <AppCards cluster={cluster} limit={SHOWN_APPLICATIONS} />
@@ -49,14 +52,14 @@ export function Overview({ cluster }: { cluster: Cluster }) {
           detail={live.length < nodes.length ? `of ${nodes.length}` : "live"}
         />
         <Tile
-          title="Workloads"
+          title={caller.scope === "" ? "Workloads" : "Your workloads"}
           value={`${running.length}`}
           detail={`running of ${workloads.length}`}
         />
         <Tile
           title="CPU"
           value={formatCpus(total.cpus === 0 ? 0 : total.busy / total.cpus)}
-          detail={`of ${total.cpus} CPUs`}
+          detail={`of ${formatCount(total.cpus, "CPU")}`}
         />
         <Tile title="Memory" value={formatMib(total.used)} detail={`of ${formatMib(total.memory)}`} />
         <Tile
@@ -89,17 +92,6 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   );
 }
 
-function Tile({ title, value, detail }: { title: string; value: string; detail: ComponentChildren }) {
-  return (
-    <div>
-      <dt>{title}</dt>
-      <dd>
-        <strong>{value}</strong> <small>{detail}</small>
-      </dd>
-    </div>
-  );
-}
-
 function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeView; workloads: number }) {
   const { id, name, status, cordoned } = node;
   const metrics = cluster.metrics.of(id);
@@ -120,7 +112,10 @@ function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeVi
         share={metrics.memoryMib * 2 ** 20 / Number(measured?.memoryBytes ?? 1)}
         text={formatMib(metrics.memoryMib)}
       />
-      <small>{formatCount(workloads, "workload")} · {formatRate(metrics.requests)}</small>
+      <small>
+        {caller.scope === "" ? formatCount(workloads, "workload") : `${workloads} of your workloads`} ·{" "}
+        {formatRate(metrics.requests)}
+      </small>
       {node.entry.length > 0 && <small>Ingress: {node.entry.join(", ")}</small>}
     </li>
   );

@@ -21,6 +21,7 @@ export function ServiceActions({ application, service }: ServiceProps) {
       {(stopped > 0 || ready < replicas) && (
         <ActionButton
           label="Start"
+          needs="AppService/Start"
           isPrimary={stopped > 0}
           title={`Start ${subject}?`}
           confirm={`Start ${name}`}
@@ -35,6 +36,7 @@ export function ServiceActions({ application, service }: ServiceProps) {
         <>
           <ActionButton
             label="Restart"
+            needs="AppService/Restart"
             title={`Restart ${subject}?`}
             confirm={`Restart ${name}`}
             preview={previewOf((_form, call) => api.previews.restart({ application, service: name }, call))}
@@ -48,6 +50,7 @@ export function ServiceActions({ application, service }: ServiceProps) {
           />
           <ActionButton
             label="Stop"
+            needs="AppService/Stop"
             title={`Stop ${subject}?`}
             confirm={`Stop ${name}`}
             preview={previewOf((_form, call) => api.previews.stop(selection, call))}
@@ -68,6 +71,7 @@ function ScaleButton({ application, service: { name, replicas } }: ServiceProps)
   return (
     <ActionButton
       label="Scale"
+      needs="AppService/Scale"
       title={`Scale ${name} of ${application}`}
       confirm="Scale"
       preview={previewOf((form, call) => api.previews.scale(requestOf(form), call))}

@@ -2,6 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { ExecRequestSchema } from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { api, reasonOf } from "../api.ts";
+import { caller } from "../caller.ts";
 import type * as Emulator from "../emulator.ts";
 
 const SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
@@ -12,6 +13,7 @@ const SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
  */
 export function TerminalSection({ id }: { id: string }) {
   const [isOpen, setOpen] = useState(false);
+  if (!caller.may("TerminalService/Open")) return null;
   return (
     <section>
       <h2>Terminal</h2>

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import { type Cluster, runTimeMs, titleOf } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
 import type { RunOptions } from "../components/actions.ts";
@@ -23,7 +24,12 @@ export function WorkloadList({ cluster }: { cluster: Cluster }) {
       <WorkloadTable
         cluster={cluster}
         workloads={[...cluster.workloads.values()]}
-        empty={<p>Nothing runs yet. “Run an image” starts the first workload.</p>}
+        empty={
+          <p>
+            {caller.scope === "" ? "Nothing runs yet." : `No workload of “${caller.scope}” runs yet.`}
+            {caller.may("WorkloadService/Spawn") && " “Run an image” starts the first workload."}
+          </p>
+        }
       />
     </>
   );
@@ -136,7 +142,15 @@ function SpawnButton({ cluster }: { cluster: Cluster }) {
   const nodes = cluster.nodes.values().filter(({ status, cordoned }) => status === "live" && !cordoned)
     .toArray();
   return (
-    <ActionButton label="Run an image" icon="plus" isPrimary title="Run an image" confirm="Run" run={spawn}>
+    <ActionButton
+      label="Run an image"
+      needs="WorkloadService/Spawn"
+      icon="plus"
+      isPrimary
+      title="Run an image"
+      confirm="Run"
+      run={spawn}
+    >
       <label>
         Image <input name="image" required placeholder="nginx:1.27" autofocus autocomplete="off" />
       </label>

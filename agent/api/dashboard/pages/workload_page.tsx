@@ -1,6 +1,7 @@
 import type { NodeMetrics, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ActionButton } from "../components/action.tsx";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import { Chart } from "../components/chart.tsx";
 import { type Cluster, runTimeMs } from "../cluster.ts";
 import {
@@ -19,9 +20,10 @@ import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
 import { previewOf } from "../components/preview.tsx";
 
-/** Page of a workload, with load, requests and log. */
-export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) {
-  const workload = cluster.workloads.get(id);
+/** Page of a workload, with load, requests and log. `name` is its id or its title. */
+export function WorkloadPage({ cluster, name }: { cluster: Cluster; name: string }) {
+  const workload = cluster.findWorkload(name);
+  const id = workload?.id ?? name;
   const title = cluster.workloadTitle(id);
   if (workload === undefined) {
     return (
@@ -30,7 +32,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
           <a href={linkTo("workloads")}>Workloads</a>
         </p>
         <h1>{title}</h1>
-        <p class="empty">This workload was stopped.</p>
+        <p class="empty">{absenceText(cluster, name)}</p>
         <LogView cluster={cluster} name={id} />
       </>
     );
@@ -68,6 +70,13 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       <LogView cluster={cluster} name={id} />
     </>
   );
+}
+
+/** Says what is known about a workload that the cluster's state lacks. */
+function absenceText(cluster: Cluster, name: string): string {
+  if (cluster.hasSeenGo(name)) return "This workload was stopped.";
+  if (caller.scope === "") return "No workload has this name or id now.";
+  return `Your token sees only the workloads of “${caller.scope}”, and none of them has this name or id now.`;
 }
 
 function Attributes({ cluster, workload }: { cluster: Cluster; workload: WorkloadView }) {
@@ -169,6 +178,7 @@ function WorkloadActions(
     <>
       <ActionButton
         label="Restart"
+        needs="WorkloadService/Restart"
         icon="restart"
         title={`Restart ${title}?`}
         confirm="Restart"
@@ -181,6 +191,7 @@ function WorkloadActions(
       {others.length > 0 && application === "" && (
         <ActionButton
           label="Move"
+          needs="ClusterAdminService/Move"
           icon="move"
           title={`Move ${title} to another node?`}
           confirm="Move"
@@ -203,6 +214,7 @@ function WorkloadActions(
       {application === "" && (
         <ActionButton
           label="Stop"
+          needs="ClusterService/Stop"
           icon="stop"
           isDestructive
           title={`Stop ${title} for good?`}
