@@ -14,6 +14,7 @@ import { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { UsageService } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { loginCode } from "./route.ts";
 
 const withSession: Interceptor = (next) => (request) => {
   const key = sessionKey();
@@ -89,7 +90,7 @@ export async function logIn(token: string): Promise<void> {
 
 /** Logs in with the one-time code in the URL, if there is one. Returns the reason if the login fails, otherwise an empty string. */
 export async function logInByLink(): Promise<string> {
-  const code = /^#login=([\w-]+)$/.exec(location.hash)?.[1];
+  const code = loginCode();
   if (code === undefined) return "";
   history.replaceState(null, "", "#/");
   try {
