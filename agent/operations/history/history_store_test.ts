@@ -173,13 +173,17 @@ Deno.test("a node gets the history of another one on its own clock", async () =>
   );
 });
 
+function sourcesWith(ids: string[]) {
+  return { apps: { idsOf: () => ids }, owners: { ownedSinceMs: () => 0 } };
+}
+
 Deno.test("responses have a limited number of events and incidents, and say so", async () => {
   const methods = historyApi({
     coverage: [],
     incidents: () => Array.from({ length: MAX_LISTED_INCIDENTS + 1 }, (_, n) => incident("shop", NOW_MS - n)),
     events: () =>
       Promise.resolve(Array.from({ length: MAX_LISTED_EVENTS + 1 }, (_, n) => event("a", "", NOW_MS + n))),
-  }, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;
+  }, sourcesWith([])).methods as ServiceImpl<typeof HistoryService>;
   const list = async (request: { limit?: number; names?: string[] }) =>
     await methods.listEvents(create(ListEventsRequestSchema, request), CONTEXT);
   const { events = [], truncated } = await list({ limit: 1e6 });
@@ -230,13 +234,13 @@ Deno.test("responses leave out what is too old, and the incidents of an earlier 
     coverage: [],
     incidents: () => [of("second", oldMs), of("first", NOW_MS - 9), of("second", NOW_MS)],
     events: () => Promise.resolve([]),
-  }, { idsOf: () => ["second"] }).methods as ServiceImpl<typeof HistoryService>;
+  }, sourcesWith(["second"])).methods as ServiceImpl<typeof HistoryService>;
   const { incidents = [] } = await methods.listIncidents(create(ListIncidentsRequestSchema), CONTEXT);
   assert.deepEqual(incidents.map(({ startedAtMs }) => Number(startedAtMs)), [NOW_MS]);
   await using files = await directory();
   await using store = await files.open();
   for (const atMs of [oldMs, NOW_MS, NOW_MS + 2 * MAX_EVENT_LEAD_MS]) store.addEvent(event("a", "", atMs));
-  const stored = historyApi(store, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;
+  const stored = historyApi(store, sourcesWith([])).methods as ServiceImpl<typeof HistoryService>;
   assert.equal((await stored.listEvents(create(ListEventsRequestSchema), CONTEXT)).events?.length, 1);
 });
 
