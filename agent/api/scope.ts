@@ -1,4 +1,9 @@
-import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { create } from "@bufbuild/protobuf";
+import {
+  type NodesStateResponse,
+  NodeStateResponseSchema,
+  type VmSpawnRequest,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DOCKER_SOCKET, entryFor } from "../../runtime/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -144,10 +149,14 @@ class TokenScope implements Scope {
   }
 
   list(all: NodesStateResponse): NodesStateResponse {
-    const states = all.states.map((state) => ({
-      ...state,
-      workloads: state.workloads.filter(({ sourceRequest }) => this.covers(nameOf(sourceRequest))),
-    }));
+    // The rest of a node's state describes other workloads too: the capacity has the sum of their limits, and
+    // a tag has hashes of their names.
+    const states = all.states.map(({ node, workloads }) =>
+      create(NodeStateResponseSchema, {
+        node,
+        workloads: workloads.filter(({ sourceRequest }) => this.covers(nameOf(sourceRequest))),
+      })
+    );
     return { ...all, states };
   }
 

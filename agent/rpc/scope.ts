@@ -31,7 +31,7 @@ export interface Scope {
   workload(idOrName: string): string;
   /** Reports whether an id belongs to a workload in the scope. */
   includes(id: string): boolean;
-  /** Returns the list of workloads without those that are outside the API token's scope. */
+  /** Returns the workloads that are in the API token's scope, and of each node only its id, name and address. */
   list(all: NodesStateResponse): NodesStateResponse;
   /**
    * Throws `denied` unless the name of a workload or application is in the scope. `action` is a verb phrase

@@ -6,7 +6,10 @@ import { allMethods } from "../../agent/api/testing/methods.ts";
 import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  NodesStateResponseSchema,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   AppFoldersSchema,
   DeployRequestSchema,
@@ -267,6 +270,22 @@ Deno.test("a scope limits the fields of a spawn and of a service in the same way
       }
     }
   }
+});
+
+Deno.test("a scope's list reveals nothing about the other workloads of a node", () => {
+  const node = { id: "1", name: "n1", ip: "10.0.0.1" };
+  const [own, other] = ["shop", "blog"].map((name) => ({ id: name, sourceRequest: { name } }));
+  const all = create(NodesStateResponseSchema, {
+    states: [{
+      node,
+      workloads: [own, other],
+      capacity: { usedMilliCpus: 1_500 },
+      tags: { "hc.logs": "=s96" },
+      beacon: { queueDepth: 2 },
+    }],
+  });
+  const expected = create(NodesStateResponseSchema, { states: [{ node, workloads: [own] }] });
+  assert.deepEqual(scopeOf("shop").list(all), expected);
 });
 
 Deno.test("a scope includes longer names only with a star", () => {
