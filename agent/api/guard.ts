@@ -138,6 +138,15 @@ export function holdCall(
   return policy.openCalls?.hold(client.name, () => !("kind" in authenticate(auth, policy)));
 }
 
+/**
+ * Replaces a browser's session by the API token that it contains. A call that is held with the returned headers
+ * continues after a logout, but still ends when the token becomes invalid.
+ */
+export function withoutLogin(auth: AuthHeaders, { tokenOfSession }: GuardPolicy): AuthHeaders {
+  const token = bearerOf(auth) ?? tokenOfSession?.(auth);
+  return token === undefined ? auth : { ...auth, authorization: `Bearer ${token}` };
+}
+
 /** Checks a request for signs of CSRF and DNS rebinding. Returns the reason for refusing it, if any. */
 function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
   const host = hostName(auth.host ?? "");

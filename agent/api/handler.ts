@@ -21,7 +21,14 @@ import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
 import { CLIENT } from "../rpc/principal.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
 import { MAX_MESSAGE_BYTES } from "./call_limits.ts";
-import { type AccessRefusal, authHeaders, authorize, type GuardPolicy, holdCall } from "./guard.ts";
+import {
+  type AccessRefusal,
+  authHeaders,
+  authorize,
+  type GuardPolicy,
+  holdCall,
+  withoutLogin,
+} from "./guard.ts";
 import {
   ACCESS_ENDED,
   accessLost,
@@ -80,8 +87,16 @@ export interface ApiHandlerOptions {
   shutdown: AbortSignal;
 }
 
-/** Handles a request of the API port. Calls `accepted` with the name of the token as soon as the client is authorized. */
-export type ApiHandler = (request: Request, response: Response, accepted?: (name?: string) => void) => void;
+/**
+ * Handles a request of the API port. Calls `accepted` with the name of the token as soon as the client is
+ * authorized. With `outlivesLogin`, a change that a browser has started continues when its session ends.
+ */
+export type ApiHandler = (
+  request: Request,
+  response: Response,
+  accepted?: (name?: string) => void,
+  options?: { outlivesLogin: boolean },
+) => void;
 
 /** Returns a handler that serves gRPC, gRPC-Web and Connect on node:http and node:http2. Throws like {@linkcode accessTable}. */
 export function apiHandler(options: ApiHandlerOptions): ApiHandler {
@@ -111,8 +126,18 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
   for (const { service, methods } of apis) router.service(service, methods);
   const handlers = new Map(router.handlers.map((handler) => [handler.requestPath, handler]));
   const capacity = new ConnectionCapacity();
-  return (request, response, accepted = () => {}) => {
-    answer(request, response, { guard, table, view, audit, handlers, capacity, count, accepted }).catch(
+  return (request, response, accepted = () => {}, { outlivesLogin } = { outlivesLogin: false }) => {
+    answer(request, response, {
+      guard,
+      table,
+      view,
+      audit,
+      handlers,
+      capacity,
+      count,
+      accepted,
+      outlivesLogin,
+    }).catch(
       (error) => {
         // The client caused this error, for example by disconnecting. Errors of handlers have already been converted to responses.
         log.debug("an API call was interrupted", { error: String(error) });
@@ -134,6 +159,7 @@ async function answer(
     capacity: ConnectionCapacity;
     count: (outcome: CallOutcome) => void;
     accepted: (name?: string) => void;
+    outlivesLogin: boolean;
   },
 ): Promise<void> {
   const refuse = (error: Refusal) => {
@@ -175,7 +201,8 @@ async function answer(
     instead: options.table.get(call!)!.instead,
   });
   if (wrong !== undefined) return refuse({ code: Code.InvalidArgument, ...wrong });
-  const held = holdCall(auth, options.guard, principal);
+  const outlivesLogin = options.outlivesLogin && options.table.get(call!)!.recorded !== undefined;
+  const held = holdCall(outlivesLogin ? withoutLogin(auth, options.guard) : auth, options.guard, principal);
   const ended = held && endWith(held, response);
   const { body, refusal: unread } = await readBody(request, handler.method.input);
   if (unread !== undefined) return refuse(unread);

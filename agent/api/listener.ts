@@ -2,6 +2,7 @@ import { Buffer } from "node:buffer";
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
+import type { Duplex } from "node:stream";
 import http2 from "../../runtime/deno/http2.ts";
 import { keepAccepting } from "../../runtime/deno/keep_accepting.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
@@ -50,6 +51,8 @@ export interface ApiListenerOptions {
   log: Log;
   certificatePollMs?: number;
   handler: ApiHandler;
+  /** Takes over HTTP/1.1 connections that ask for another protocol. */
+  upgrades?: Upgrades;
   /** Whether HTTP/2 is served, which gRPC requires; true by default. */
   http2?: boolean;
   /** Maximum number of open connections to the API port; {@linkcode MAX_CONNECTIONS} by default. */
@@ -65,6 +68,16 @@ export interface ApiListenerOptions {
    * of connections.
    */
   onRefused?: () => void;
+}
+
+export interface Upgrades {
+  /** Reports whether to upgrade. Otherwise, the request is handled as if it had no `Upgrade` header. */
+  wants(request: http.IncomingMessage): boolean;
+  /** Takes over the connection. `head` has the bytes after the request, and `accepted` is as for {@linkcode ApiHandler}. */
+  open(
+    request: http.IncomingMessage,
+    connection: { stream: Duplex; head: Buffer; accepted: (name?: string) => void },
+  ): void;
 }
 
 /** An open API port. */
@@ -86,6 +99,19 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
   const { server, inner } = options.tls === undefined
     ? clearServer(options, answer)
     : await tlsServer(options, { answer, tls: options.tls, stack });
+  const { upgrades } = options;
+  if (upgrades !== undefined) {
+    const http1 = Object.assign(inner[0] ?? server, {
+      shouldUpgradeCallback: (request: http.IncomingMessage) => upgrades.wants(request),
+    }) as net.Server;
+    http1.on("upgrade", (request: http.IncomingMessage, stream: Duplex, head: Buffer) => {
+      upgrades.open(request, {
+        stream,
+        head,
+        accepted: (name) => connections.accepted(request.socket, name),
+      });
+    });
+  }
   // Limit the number of connections with `connections`. The HTTP server's built-in `maxConnections` is not
   // used, because it refuses connections without reporting them.
   server.on("connection", (socket: net.Socket) => connections.add(socket));
@@ -134,6 +160,7 @@ function clearServer(options: ApiListenerOptions, answer: Answer) {
     answer(request, response);
   });
   const h2 = http2.createServer({ settings: http2Settings, maxSessionMemory: SESSION_MEBIBYTES }, answer);
+  if (options.upgrades !== undefined) h1.on("upgrade", ({ socket }) => clearTimeout(deadlines.get(socket)));
   h1.on("clientError", (_error, socket) => socket.destroy());
   h2.on("sessionError", (_error: Error, session: http2.ServerHttp2Session) => session.destroy());
   h2.on("session", (session) => session.setLocalWindowSize(WINDOW_BYTES));

@@ -170,7 +170,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const http = stack.use(
     await listenHttp(app, {
       address: config.httpBindAddr,
-      calls: handler,
+      calls: { handler, guard },
       tls,
       onCertificate: (chain) => hosts.setCertificate("http", chain),
       onRefused,

@@ -1,4 +1,5 @@
-import { Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
+import type { DescMethod } from "@bufbuild/protobuf";
+import { Code, ConnectError, createClient, createContextKey, type Interceptor } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-web";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -15,6 +16,7 @@ import { UsageService } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { loginCode } from "./route.ts";
+import { SocketCalls } from "./socket_calls.ts";
 
 const withSession: Interceptor = (next) => (request) => {
   const key = sessionKey();
@@ -22,10 +24,21 @@ const withSession: Interceptor = (next) => (request) => {
   return next(request);
 };
 
+/** Context value of a call: a function that is told the call's method before the call is made. */
+export const ON_CALL = createContextKey<(method: DescMethod) => void>(() => {});
+
+const announceCall: Interceptor = (next) => (request) => {
+  request.contextValues.get(ON_CALL)(request.method);
+  return next(request);
+};
+
+export const socketCalls: SocketCalls = new SocketCalls(sessionKey);
+
 const transport = createConnectTransport({
   baseUrl: location.origin,
   useBinaryFormat: true,
-  interceptors: [withSession],
+  interceptors: [withSession, announceCall],
+  fetch: socketCalls.fetch,
 });
 
 /** Clients of the agent's services. */
@@ -101,9 +114,21 @@ export async function logInByLink(): Promise<string> {
   }
 }
 
-/** Ends the session, in this browser and on the agent. */
+/** Timeout of a logout, in milliseconds. */
+const LOGOUT_TIMEOUT_MS = 10_000;
+
+/**
+ * Ends the session, on the agent and then in this browser. Throws an Error if the agent does not confirm it. The
+ * browser then keeps the session key, without which the session could not be ended.
+ */
 export async function logOut(): Promise<void> {
   const headers = { "hypercore-session": sessionKey() ?? "" };
+  const failure = (reason: string, cause?: unknown) =>
+    new Error(`${reason}, so your session may still be valid. Click "Log out" to try again.`, { cause });
+  const signal = AbortSignal.timeout(LOGOUT_TIMEOUT_MS);
+  const response = await fetch("/logout", { method: "POST", headers, signal }).catch((cause) => {
+    throw failure("The agent cannot be reached", cause);
+  });
+  if (!response.ok) throw failure(`The agent responded with status ${response.status}`);
   localStorage.removeItem(KEY);
-  await fetch("/logout", { method: "POST", headers });
 }

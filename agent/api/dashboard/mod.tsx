@@ -6,6 +6,7 @@ import { type ComponentChildren, render } from "preact";
 import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hooks";
 import { Icon, type IconName } from "./components/icon.tsx";
 import { ActionArea } from "./components/action.tsx";
+import { actions } from "./components/actions.ts";
 import type { Cluster } from "./cluster.ts";
 import { formatTime } from "./format.ts";
 import { Connection } from "./connection.ts";
@@ -91,6 +92,9 @@ function Frame(
     scrollTo(0, 0);
   }, [place]);
   const { cluster, status } = connection;
+  useEffect(() => {
+    if (status === "connected") actions.resume((id) => cluster.workloadTitle(id));
+  }, [status]);
   const current = route[0] === "nodes" ? "" : route[0] ?? "";
   return (
     <div class="frame">
@@ -122,7 +126,7 @@ function Frame(
             type="button"
             class="quiet"
             aria-label="Log out"
-            onClick={() => logOut().then(() => location.reload())}
+            onClick={() => actions.start("Log out", endSession)}
           >
             <Icon name="exit" />
             <span>Log out</span>
@@ -136,6 +140,12 @@ function Frame(
       <ActionArea />
     </div>
   );
+}
+
+async function endSession(): Promise<string> {
+  await logOut();
+  location.reload();
+  return "You are logged out";
 }
 
 /**

@@ -5,16 +5,13 @@ import type { Hono } from "hono";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import { type ApiListener, type ApiListenerOptions, listenApi } from "../listener.ts";
-import type { ApiHandler } from "../handler.ts";
+import { CallSockets, type DashboardCalls, METHOD_PATH } from "./call_sockets.ts";
 import type { Bindings } from "./mod.ts";
 
-export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2"> {
+export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2" | "upgrades"> {
   /** Handles API calls of the dashboard. Their paths are the same as on the API port. */
-  calls?: ApiHandler;
+  calls?: DashboardCalls;
 }
-
-/** Path of a method, such as "/hypercore.v1.StatsService/Read". */
-const METHOD_PATH = /^\/[\w.]+\.\w+\/\w+$/;
 
 type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 
@@ -23,7 +20,7 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
  * limits neither connections nor idle time. Responses are streamed with backpressure. Throws an Error with the address if the port
  * cannot be opened.
  */
-export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
+export async function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
   const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
     (request, { incoming }) => {
@@ -34,12 +31,14 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
     },
     { errorHandler: refuse, hostname: HOST_OF_HTTP_1_0, overrideGlobalObjects: false },
   );
-  return listenApi({
+  const upgrades = options.calls && new CallSockets(options.calls, options.log);
+  const listener = await listenApi({
     ...options,
+    upgrades,
     http2: false,
     handler: (request, response, accepted = () => {}) => {
       if (options.calls !== undefined && METHOD_PATH.test(request.url ?? "")) {
-        return options.calls(request, response, accepted);
+        return options.calls.handler(request, response, accepted);
       }
       acceptedOf.set(request, accepted);
       answer(request, response).catch((error) => {
@@ -48,6 +47,13 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
       });
     },
   });
+  return {
+    address: listener.address,
+    async [Symbol.asyncDispose]() {
+      upgrades?.[Symbol.dispose]();
+      await listener[Symbol.asyncDispose]();
+    },
+  };
 }
 
 /** Maximum time spent reading and discarding the rest of a rejected upload, in milliseconds. */

@@ -95,7 +95,7 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
   const listener = await listenHttp(app, {
     address: { host: "127.0.0.1", port: 0 },
     log: silentLog,
-    calls: forwardTo(api, guard),
+    calls: { handler: forwardTo(api, guard), guard },
   });
   return {
     link: `http://127.0.0.1:${listener.address.port}/#login=${logins.codes.create(secret, LOCAL.name)}`,
@@ -105,7 +105,7 @@ export async function openTunnel(api: Pick<Api, "forward">): Promise<Tunnel> {
 
 /** Returns a handler that forwards the calls of logged-in browsers. */
 function forwardTo(api: Pick<Api, "forward">, guard: GuardPolicy): ApiHandler {
-  return (request, response, accepted) => {
+  return (request, response, accepted, options) => {
     const { headers } = request;
     const auth = authHeaders(headers.host, (name) => headers[name]);
     const { principal, refusal } = authorize(auth, guard, { role: "read", scope: "any" });
@@ -114,7 +114,7 @@ function forwardTo(api: Pick<Api, "forward">, guard: GuardPolicy): ApiHandler {
       return void (response as ServerResponse).end();
     }
     accepted?.();
-    const call = holdCall(auth, guard, principal);
+    const call = options?.outlivesLogin ? undefined : holdCall(auth, guard, principal);
     call?.ended.addEventListener("abort", () => response.destroy());
     response.once("close", () => call?.[Symbol.dispose]());
     forward(api, request as IncomingMessage, response as ServerResponse).catch(() => response.destroy());

@@ -132,7 +132,7 @@ function ActionDialog<Plan>(
           )}
         </div>
         {state?.status === "failed" && <p class="problem" role="alert">{state.problem}</p>}
-        {isRunning && <p class="hint">The action continues if you close this dialog.</p>}
+        {isRunning && <p class="hint">The action continues if you close this dialog or this page.</p>}
         <div class="buttons">
           <button type="button" onClick={() => dialog.current!.close()}>
             {action === undefined ? "Cancel" : "Close"}

@@ -20,8 +20,17 @@ function Notice({ action }: { action: Action }) {
   useEffect(() => {
     if (state.status !== "done" || state.outcome.warnings.length > 0) return;
     const shownMs = Math.max(SHOWN_MS, state.outcome.text.length * CHARACTER_MS);
-    const timer = setTimeout(() => actions.dismiss(action), shownMs);
-    return () => clearTimeout(timer);
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const waitWhileVisible = () => {
+      clearTimeout(timer);
+      if (!document.hidden) timer = setTimeout(() => actions.dismiss(action), shownMs);
+    };
+    waitWhileVisible();
+    document.addEventListener("visibilitychange", waitWhileVisible);
+    return () => {
+      clearTimeout(timer);
+      document.removeEventListener("visibilitychange", waitWhileVisible);
+    };
   }, [state]);
   const dismiss = <button type="button" onClick={() => actions.dismiss(action)}>Dismiss</button>;
   switch (state.status) {
@@ -35,7 +44,7 @@ function Notice({ action }: { action: Action }) {
     case "failed":
       return (
         <div class="notice failed" role="alert">
-          <strong>Failed: {title}</strong>
+          <strong>{state.isCertain ? "Failed" : "Outcome unknown"}: {title}</strong>
           <p>{state.problem}</p>
           {dismiss}
         </div>
