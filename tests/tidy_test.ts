@@ -41,7 +41,12 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/private_address.ts",
     "runtime/network/subnet.ts",
   ],
-  "agent/api/dashboard": ["proto", "agent/operations/loss/list/grouping.ts"],
+  "agent/api/dashboard": [
+    "proto",
+    "agent/api/http/call_protocol.ts",
+    "agent/rpc/warning_header.ts",
+    "agent/operations/loss/list/grouping.ts",
+  ],
   "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],
   "agent/cluster/records/core": ["gossip/random.ts"],
   "gossip": [],

@@ -37,6 +37,8 @@ export function runCompiled<Exports>(
 }
 
 function requireModule(id: string): unknown {
+  // Libraries test for optional packages by catching this error, as `ws` does for `bufferutil`.
+  if (!id.startsWith("node:")) throw new Error(`Cannot load "${id}": it is not part of the bundle`);
   return LOADED[id] ?? (SUBSTITUTED.includes(id) ? lightModule(id) : lazyModule(id));
 }
 

@@ -29,3 +29,14 @@ Deno.test("a program runs the same with and without its compiled code", async ()
     await Deno.remove(dir, { recursive: true });
   }
 });
+
+Deno.test("a package that is not in the bundle cannot be loaded", async () => {
+  const path = await Deno.makeTempFile({ prefix: "hc-compiled-" });
+  try {
+    Deno.writeTextFileSync(path, '(function (require) { require("bufferutil"); })');
+    const run = () => runCompiled(pathToFileURL(path), pathToFileURL(`${path}.code`));
+    assert.throws(run, /Cannot load "bufferutil"/);
+  } finally {
+    await Deno.remove(path);
+  }
+});

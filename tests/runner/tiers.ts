@@ -35,7 +35,7 @@ const WITH_REAL_PARTS = [
   "agent/storage/volumes/(groups|leases|one_history)",
   // Their subject is the real event loop, or timers inside of Deno that no fake clock reaches.
   "cli/client/local_transport",
-  "agent/(api/(idle|listener)|cluster/peer/upheaval|proxy/http2/stream)",
+  "agent/(api/(http/call_sockets|idle|listener)|cluster/peer/upheaval|proxy/http2/stream)",
   "runtime/deno/(connect_from|http2_streams|keep_accepting|socket_polling)",
 ].map((pattern) => new RegExp(`^${pattern}_test\\.ts$`));
 

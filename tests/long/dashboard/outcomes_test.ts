@@ -177,7 +177,7 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
   await step("a restart continues without its dialog, its route and its connection", async () => {
     using gate = new Gate();
     using _held = holdEngine(gate);
-    await page.click("Restart");
+    await page.click("Restart all");
     await confirm(page);
     await gate.reached();
     await page.click("Close");
@@ -193,7 +193,7 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
   await step("a restart continues after a reload", async () => {
     using gate = new Gate();
     using _held = holdEngine(gate);
-    await page.click("Restart");
+    await page.click("Restart all");
     await confirm(page);
     await gate.reached();
     await page.tab.reload();
@@ -252,7 +252,7 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
           yield* [head, encodeEnvelope(endStreamFlag, new TextEncoder().encode("{}"))];
         },
     );
-    await page.click("Restart");
+    await page.click("Restart all");
     await confirm(page);
     await page.sees(/ended without a result/);
     assert.doesNotMatch(await page.text(), /was restarted/);
