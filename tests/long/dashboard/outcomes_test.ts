@@ -16,7 +16,12 @@ const DIGEST = `sha256:${"1".repeat(64)}`;
 /** Each window has two streams, and a browser opens six HTTP/1.1 connections to a host. */
 const WINDOWS = 7;
 
-const template = { imageRef: "web:1", memory: 64, health: { test: ["CMD", "true"] } };
+const template = {
+  imageRef: "web:1",
+  memory: 64,
+  health: { test: ["CMD", "true"] },
+  constraints: ["node.name=n1"],
+};
 const SHOP = {
   name: "shop",
   services: [
@@ -115,10 +120,12 @@ async function logIn(page: Page): Promise<void> {
 Deno.test("an action of the dashboard has a visible outcome", async (t) => {
   const images = { ...fakeMachine().images, resolve: () => Promise.resolve(DIGEST) };
   const parts = { token: TOKEN, images } as never;
-  await using cluster = await startNodes(["n1"], () => ({ config: { insecure: false }, parts }));
+  await using cluster = await startNodes(["n1", "n2"], () => ({ config: { insecure: false }, parts }));
   const [{ engine, running, dataDir }] = cluster.nodes;
-  engine.onExec = withoutShell();
-  engine.digests.set("web:1", DIGEST);
+  for (const { engine } of cluster.nodes) {
+    engine.onExec = withoutShell();
+    engine.digests.set("web:1", DIGEST);
+  }
   const call = async (path: string, body: unknown) => {
     const response = await fetch(`http://127.0.0.1:${running.httpAddress.port}${path}`, {
       method: "POST",
@@ -170,7 +177,7 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
     await call("/spawn", { name: "bystander", image_ref: "web:1", memory: 64 });
     await page.sees(/bystander/);
     await confirm(page);
-    await page.sees(/small runs on n1/);
+    await page.sees(/small runs on n[12]/);
     assert.equal(running.cluster.view.find("small").workload.sourceRequest!.memory, 64);
   });
 
@@ -209,7 +216,7 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
       });
     await page.click("Back up");
     await confirm(page);
-    await page.sees(/shop is backed up on n1\s+a file changed during the backup\s+Dismiss/);
+    await page.sees(/shop is backed up on .*n2\s+a file changed during the backup\s+Dismiss/);
   });
 
   await step("a restore continues when its tab closes, and the next tab reports it", async () => {
@@ -304,6 +311,6 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
     await page.click("Drain");
     await confirm(page);
     await page.sees(/Uncordon/);
-    await page.sees(/Cannot move "small"[^]*uncordon the node/);
+    await page.sees(/Cannot move "shop\/db.1"[^]*uncordon the node/);
   });
 });
