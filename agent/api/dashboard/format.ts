@@ -16,15 +16,9 @@ export function formatMib(mib: number): string {
   return formatBytes(mib * 2 ** 20);
 }
 
-const AMOUNT = new Intl.NumberFormat("en-GB", {
-  maximumSignificantDigits: 3,
-  maximumFractionDigits: 0,
-  roundingPriority: "morePrecision",
-});
-
-/** Formats a number with at least three significant digits, such as "0.0421" or "12,345". */
+/** Formats a number with up to three decimals, or none from 100, such as "0.042" or "12,345". */
 export function formatAmount(amount: number): string {
-  return AMOUNT.format(amount);
+  return amount.toLocaleString("en-GB", { maximumFractionDigits: amount < 100 ? 3 : 0 });
 }
 
 /** Formats a duration in a single unit, such as "5 min". */

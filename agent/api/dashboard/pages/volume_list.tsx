@@ -1,11 +1,13 @@
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
-import { formatBytes, formatDuration } from "../format.ts";
+import { formatBytes, formatDuration, formatTime } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
+import { volumeTitle } from "./volume_title.ts";
 
 /**
  * How often the list of volumes is refreshed to show new backups and the progress of operations, in
@@ -36,17 +38,17 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
   const columns: Column<Volume>[] = [
     {
       title: "Name",
-      value: titleOf,
+      value: volumeTitle,
       cell: (item) => (
         <div class="name">
-          <strong>{titleOf(item)}</strong>
-          {titleOf(item) !== item.name && <small>{item.name}</small>}
-          {item.anonymous && (
-            <small>
-              declared by the image{item.workload !== "" && !item.name.includes(":") &&
-                ` for ${item.workload}:${item.target}`}
-            </small>
+          <strong>{volumeTitle(item)}</strong>
+          {volumeTitle(item) !== item.name && (
+            <details>
+              <summary>Name in commands</summary>
+              <code>{item.name}</code>
+            </details>
           )}
+          {item.anonymous && <small>declared by the image</small>}
           {value?.operations.filter(({ volume }) => volume === item.name).map((each, index) => (
             <small key={index}>{operationText(each)}</small>
           ))}
@@ -103,7 +105,7 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           {problem && <span class="bad">{problem}</span>}
           {warnings.map((text) => <small key={text} class="reason warn">{text}</small>)}
           {restoredAtMs > 0n && (
-            <small class="reason bad">restored as of {new Date(Number(restoredAtMs)).toLocaleString()}</small>
+            <small class="reason bad">restored as of {formatTime(Number(restoredAtMs), nowMs)}</small>
           )}
         </>
       ),
@@ -123,18 +125,10 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           columns={columns}
           items={value.volumes}
           keyOf={(item) => `${item.id} ${item.node}`}
-          textOf={(item) => `${titleOf(item)} ${item.name} ${item.node} ${item.workload}`}
-          empty={<p>There are no volumes.</p>}
+          textOf={(item) => `${volumeTitle(item)} ${item.name} ${item.node} ${item.workload}`}
+          empty={<p>There are no volumes{caller.scope !== "" && ` of “${caller.scope}”`}.</p>}
         />
       )}
     </>
   );
-}
-
-/**
- * Returns the display name of a volume: the path of the managed directory if there is one, otherwise the
- * volume's name.
- */
-function titleOf({ name, folder }: Volume): string {
-  return folder || name;
 }
