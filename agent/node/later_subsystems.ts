@@ -29,7 +29,9 @@ interface ClusterSubsystems {
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
   operations: {
-    offsite: Omit<OffsiteBackups, "backUpFor">;
+    offsite: Omit<OffsiteBackups, "backUpFor"> & {
+      state(): { volumes: ReadonlyMap<string, number> } | undefined;
+    };
     tenantBackups: { backUp: OffsiteBackups["backUpFor"] };
   };
 }
@@ -137,6 +139,7 @@ export class LaterSubsystems {
     readContexts: (id, signal) => this.#require("subsystems").operations.offsite.readContexts(id, signal),
     openBackup: (volume, choice) => this.#require("subsystems").operations.offsite.openBackup(volume, choice),
   };
+  readonly offsiteTimes = () => this.opened.subsystems?.operations.offsite.state()?.volumes;
   readonly apiPin = async () => await (await this.#require("api")).pin();
   readonly createLogin = async (_request: unknown, context: HandlerContext) =>
     (await this.#require("api")).createLogin(context);

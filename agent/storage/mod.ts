@@ -164,6 +164,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   later:
     & Pick<NodeBackupsOptions, "scopesOf" | "contextsOf" | "offsite">
     & Pick<MirrorsOptions, "move" | "eligibility">
+    & Pick<ClusterVolumesOptions, "offsiteTimes">
     & {
       onChange(): void;
     };
@@ -298,6 +299,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     network,
     locks,
     backups,
+    offsiteTimes: later.offsiteTimes,
     coveredFolders: () => apps.coveredFolders(),
     sources: new NodeSources({
       dataDir: config.dataDir,

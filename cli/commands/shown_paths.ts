@@ -4,7 +4,7 @@
  */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { withDirectoryPaths } from "../../agent/spec/home/directory_names.ts";
+import { MANAGED_VOLUME, withDirectoryPaths } from "../../agent/spec/home/directory_names.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 
@@ -22,8 +22,6 @@ const COMMANDS = new Set([
   ...["acknowledge", "create", "recover", "restore"].flatMap((name) => [name, `backup ${name}`]),
   ...["drain", "lost", "remove"].map((name) => `node ${name}`),
 ]);
-/** Matches the volume name of a managed directory, and captures the application's name. */
-const VOLUME = /(?<![\w.-])([a-z0-9-]+)\.[\w.-]+--node/g;
 /** Timeout for looking up the paths of an application's managed directories, in milliseconds. */
 const LOOKUP_MS = 2_000;
 
@@ -38,7 +36,7 @@ export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
   const lookups = new Map<string, Promise<[string, string][]>>();
   const shown = async (text: string) => {
     const found = Array.from(
-      text.matchAll(VOLUME),
+      text.matchAll(MANAGED_VOLUME),
       ([, application]) =>
         lookups.getOrInsertComputed(application, () => pathsOf(application, { options: options(), io })),
     );

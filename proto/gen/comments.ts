@@ -1963,6 +1963,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.Volume.size_bytes": "Total size of the volume's files. Set only if the request has `sizes`.",
   "hypercore.v1.Volume.problem": "Why the volume's data cannot be used now; empty if it can.",
   "hypercore.v1.Volume.backups": "Backups that other nodes store, oldest first.",
+  "hypercore.v1.Volume.offsite_at_ms": "Time of the volume's data in the newest offsite backup; zero if the offsite target has none of it.",
   "hypercore.v1.Volume.id": "Unique id. A volume that is removed and created again under the same name gets a new id. An anonymous\nvolume's id is its name.",
   "hypercore.v1.Volume.restored_at_ms": "Time of the backup from which the volume was restored. Zero if it was not restored, or an operator has\nacknowledged the restore.",
   "hypercore.v1.Volume.copies": "The copies of a mirrored volume, including the primary's copy. Empty if the volume is stored as an\nordinary directory.",

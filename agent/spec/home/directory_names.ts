@@ -6,6 +6,9 @@
 /** The paths of managed directories, by the names of their volumes. */
 export type DirectoryPaths = Readonly<Record<string, string>>;
 
+/** Matches the volume name of a managed directory, and captures the application's name. */
+export const MANAGED_VOLUME: RegExp = /(?<![\w.-])([a-z0-9-]+)\.[\w.-]+--node/g;
+
 /**
  * Matches a word in a message that may be a volume name, which can then be replaced by a managed directory's
  * path. Excludes parts of paths, and a period that ends a sentence. Also excludes the argument of `volume

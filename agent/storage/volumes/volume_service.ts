@@ -178,6 +178,8 @@ export interface ClusterVolumesOptions {
   };
   /** Returns the managed directories of all applications. */
   coveredFolders(): FolderVolume[];
+  /** Returns the time of each volume's newest offsite backup, by volume id; undefined without an offsite target. */
+  offsiteTimes(): ReadonlyMap<string, number> | undefined;
   /** `list` returns the backups of one volume or of all volumes, by volume id. */
   backups: { list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>> };
 }
@@ -253,7 +255,11 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       );
     }
     const directories = new Map(options.coveredFolders().map(({ volume, path }) => [volume, path]));
-    for (const volume of response.volumes) volume.folder = directories.get(volume.name) ?? "";
+    const offsiteTimes = options.offsiteTimes();
+    for (const volume of response.volumes) {
+      volume.folder = directories.get(volume.name) ?? "";
+      volume.offsiteAtMs = BigInt(offsiteTimes?.get(volume.id) ?? 0);
+    }
     response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
     return response;
   };

@@ -44,6 +44,7 @@ function scene(nodes: number) {
     {} as never,
     fake<ClusterVolumesOptions>({
       coveredFolders: () => [],
+      offsiteTimes: () => undefined,
       core,
       network: {
         client: fakeClients(VolumeService, (id) => ({
@@ -98,6 +99,7 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
     {} as never,
     fake<ClusterVolumesOptions>({
       coveredFolders: () => [],
+      offsiteTimes: () => undefined,
       core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
       network: { client: fakeClients(VolumeService, () => ({ list })) },
       volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },

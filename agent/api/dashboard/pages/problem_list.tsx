@@ -6,6 +6,7 @@ import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/gr
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";
+import { useDirectoryPaths } from "../components/use_directory_paths.ts";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { formatClock } from "../format.ts";
 import { linkTo } from "../route.ts";
@@ -22,6 +23,8 @@ const FORECASTS_MS = 60_000;
 interface View {
   cluster: Cluster;
   limit: number;
+  /** Shows the managed directories in a text by their paths. */
+  withPaths: (text: string) => string;
 }
 
 /**
@@ -55,7 +58,11 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
   const answers = application === undefined && present.problem === undefined
     ? present.value?.answers
     : undefined;
-  const summary = answers && <Summary answers={answers} />;
+  const withPaths = useDirectoryPaths([
+    ...[...findings, ...risks.flat()].flatMap(({ subject, text }) => [subject, text]),
+    ...[answers?.running, answers?.data, answers?.backup].flatMap((answer) => answer?.text ?? []),
+  ]);
+  const summary = answers && <Summary answers={answers} withPaths={withPaths} />;
   if (causes.length + risks.length === 0 && problem === undefined) return summary ?? null;
   const lists = [
     risks,
@@ -63,7 +70,7 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
     ...causes.map(({ effects }) => linesOf(effects)),
   ];
   const isCut = [...lists, ...lists.flat()].some(({ length }) => length > limit);
-  const view = { cluster, limit };
+  const view = { cluster, limit, withPaths };
   return (
     <>
       {summary}
@@ -101,11 +108,13 @@ const TONES: Record<string, string> = {
  * Summary panel that answers three questions: whether everything is running, whether data was lost, and how
  * old the last backup is.
  */
-function Summary({ answers: { running, data, backup } }: { answers: Answers }) {
+function Summary(
+  { answers: { running, data, backup }, withPaths }: Pick<View, "withPaths"> & { answers: Answers },
+) {
   return (
     <section class="panel answers" aria-label="Summary">
       {[running, data, backup].map((answer, at) =>
-        answer && <p key={at} class={`status ${TONES[answer.state] ?? "warn"}`}>{answer.text}</p>
+        answer && <p key={at} class={`status ${TONES[answer.state] ?? "warn"}`}>{withPaths(answer.text)}</p>
       )}
     </section>
   );
@@ -114,7 +123,8 @@ function Summary({ answers: { running, data, backup } }: { answers: Answers }) {
 function CauseItem({ cause: { status, findings, effects }, ...view }: View & { cause: Cause }) {
   const [{ commands, probedAtMs }] = findings;
   const { text, remedy } = wordingOf(findings);
-  const [claim, ...details] = text.split(": ");
+  const advice = commands.length > 0 ? `${remedy}: ${commands.join("; ")}` : remedy;
+  const [claim, ...details] = view.withPaths(text).split(": ");
   return (
     <li>
       <h3 class={`status ${toneOf(status)}`}>
@@ -122,7 +132,7 @@ function CauseItem({ cause: { status, findings, effects }, ...view }: View & { c
         {details.length > 0 && <span class="details">: {details.join(": ")}</span>}
       </h3>
       {effects.length > 0 && <Lines lines={linesOf(effects)} {...view} />}
-      {remedy && <p>What to do: {remedy}{commands.length > 0 && `: ${commands.join("; ")}`}</p>}
+      {remedy && <p>What to do: {view.withPaths(advice)}</p>}
       {probedAtMs > 0 && (
         <p>
           As of {formatClock(probedAtMs)}. To look again now, run "hypercore check" on{" "}
@@ -152,7 +162,9 @@ function Lines({ lines, hasRemedies, ...view }: View & { lines: Finding[][]; has
  * Shows the subjects of similar findings, followed by the shared text. A single subject replaces the leading
  * "it" of the text, as in "n1 is down".
  */
-function Statement({ like, text, cluster, limit }: View & { like: readonly Finding[]; text: string }) {
+function Statement(
+  { like, text, cluster, limit, withPaths }: View & { like: readonly Finding[]; text: string },
+) {
   return (
     <>
       {like.slice(0, limit).map((finding, at) => {
@@ -161,13 +173,13 @@ function Statement({ like, text, cluster, limit }: View & { like: readonly Findi
           <Fragment key={at}>
             {at > 0 && ", "}
             {link === undefined || link === location.hash
-              ? finding.subject
+              ? withPaths(finding.subject)
               : <a href={link}>{finding.subject}</a>}
           </Fragment>
         );
       })}
       {like.length > limit && ` and ${like.length - limit} more`}
-      {`: ${text}`.replace(/^: it /, like.length === 1 ? " " : ": each ")}
+      {`: ${withPaths(text)}`.replace(/^: it /, like.length === 1 ? " " : ": each ")}
     </>
   );
 }

@@ -34,7 +34,8 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
   );
   const sizes = new Map(measured.value?.volumes.map(({ id, sizeBytes }) => [id, sizeBytes]));
   const noSize = (measured.value ?? measured.problem) === undefined ? "measuring…" : "unknown";
-  const backupMs = ({ backups }: Volume) => Number(backups.at(-1)?.atMs ?? 0);
+  const backupMs = ({ backups, offsiteAtMs }: Volume) =>
+    Math.max(Number(backups.at(-1)?.atMs ?? 0), Number(offsiteAtMs));
   const columns: Column<Volume>[] = [
     {
       title: "Name",
@@ -84,6 +85,9 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           {backupMs(item) === 0 ? "none" : `${formatDuration(nowMs - backupMs(item))} old`}
           {item.backups.length > 0 && (
             <small class="reason">{item.backups.length} on {item.backups.at(-1)!.nodes.join(", ")}</small>
+          )}
+          {item.offsiteAtMs > 0n && (
+            <small class="reason">offsite: {formatDuration(nowMs - Number(item.offsiteAtMs))} old</small>
           )}
         </>
       ),
