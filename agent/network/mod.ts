@@ -18,7 +18,7 @@ import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { DomainNetwork } from "./certificates/domain_check.ts";
-import { Certificates } from "./certificates/mod.ts";
+import { Certificates, type CertificatesOptions } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Ingress, type IngressOptions } from "./ingress/mod.ts";
@@ -78,6 +78,7 @@ export interface NetworkOptions {
   /** Clock for scheduling certificate renewals, in milliseconds since the epoch. */
   scheduleClock: () => number;
   cluster: ClusterSubsystem;
+  apps: CertificatesOptions["apps"];
   manager: WorkloadManager;
   ports: PublishedPorts;
   discovery: PrivateNetworks;
@@ -147,6 +148,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       settings,
       nodeId,
       cluster,
+      apps: options.apps,
       network,
       records,
       proxy,

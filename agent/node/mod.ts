@@ -201,7 +201,16 @@ export async function startNode(
   // 3. Open the subsystems that need the cluster, in dependency order. Nothing is awaited here, because no
   //    timer may fire until step 4 has connected these subsystems to each other.
   const trust = openTrust(node, { ...machine, cluster, manager, localTrust, proofs, apps: desired.apps });
-  const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery, addresses, later });
+  const network = openNetwork(node, {
+    ...machine,
+    cluster,
+    apps: desired.apps,
+    manager,
+    ports,
+    discovery,
+    addresses,
+    later,
+  });
   const local = { ...machine, localTrust, disk, manager };
   const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
   const scheduling = openScheduling(node, {

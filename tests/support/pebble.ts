@@ -139,6 +139,11 @@ export class Pebble implements AsyncDisposable {
     return this.#curl("pebble answers", "-k", `https://${this.address}:${MANAGEMENT_PORT}/roots/0`);
   }
 
+  /** Returns the certificate with which it signs those of domains, PEM. */
+  intermediate(): Promise<string> {
+    return this.#curl("pebble answers", "-k", `https://${this.address}:${MANAGEMENT_PORT}/intermediates/0`);
+  }
+
   /** Returns the number of certificates that it has issued since its last start. */
   async issued(): Promise<number> {
     const log = await Deno.readTextFile(`${this.dir}/log`);

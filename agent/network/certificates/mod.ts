@@ -12,6 +12,7 @@ import {
   GetHttpsOfferRequestSchema,
   ListCertificatesRequestSchema,
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
+import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -37,6 +38,7 @@ import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
 import { publishedDomains } from "../../spec/domain.ts";
+import { allDomainsOf } from "../../spec/routing.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 
 export interface CertificatesOptions {
@@ -44,6 +46,7 @@ export interface CertificatesOptions {
   settings: NodeSettings;
   nodeId: string;
   cluster: Cluster;
+  apps: { knownNames(): string[]; releases(name: string): ServiceRelease[] };
   network: PeerNetwork;
   records: RecordStore;
   proxy: Pick<Proxy, "setCertificates" | "setChallenges">;
@@ -235,14 +238,18 @@ export class Certificates implements Feature {
     });
   }
 
-  /** Returns the statuses that a client may see. With a scope, these are the domains of the scope's workloads. */
+  /** Returns the statuses that a client may see. With a scope, these are the domains of the scope's workloads and routes. */
   #statusesFor(scope: Scope | undefined): DomainStatus[] {
     if (scope === undefined) return this.statuses();
     const requests = this.#options.cluster.core.list().flatMap(({ workload }) =>
       workload.sourceRequest ?? []
     );
     const own = requests.filter((request) => scope.covers(owningApplication(request) ?? request.name));
-    const domains = new Set(own.flatMap((request) => publishedDomains(request)));
+    // Nodes publish their workloads without routes, so the routes' domains are read from the applications.
+    const { apps } = this.#options;
+    const templates = apps.knownNames().filter((name) => scope.covers(name))
+      .flatMap((name) => apps.releases(name)).map(({ service }) => service!.template!);
+    const domains = new Set(publishedDomains({ domains: [...own, ...templates].flatMap(allDomainsOf) }));
     return this.statuses().filter(({ name }) => domains.has(name!));
   }
 

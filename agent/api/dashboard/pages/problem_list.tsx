@@ -6,7 +6,7 @@ import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/gr
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";
-import { useDirectoryPaths } from "../components/use_directory_paths.ts";
+import { useDirectoryPaths } from "../components/directory_paths.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { formatClock } from "../format.ts";
 import { linkTo } from "../route.ts";

@@ -17,3 +17,8 @@ export function useDirectoryPaths(texts: readonly string[]): (text: string) => s
   );
   return (text) => withDirectoryPaths(text, paths);
 }
+
+/** One of the agent's texts, with its managed directories shown by their paths. */
+export function WithPaths({ text }: { text: string }) {
+  return <>{useDirectoryPaths([text])(text)}</>;
+}
