@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import type { AppMoment } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { api } from "../api.ts";
+import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
@@ -14,10 +14,13 @@ import { consentOf, previewOf } from "../components/preview.tsx";
  * How often the list of an application's backups is refreshed to show new scheduled ones, in milliseconds.
  */
 const REFRESH_MS = 30_000;
+/** The same for offsite backups. The interval is long because the agent must open the repository at the target. */
+const OFFSITE_REFRESH_MS = 300_000;
 
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
 export function AppBackups({ cluster, application }: { cluster: Cluster; application: string }) {
   const [madeAtMs, setMadeAtMs] = useState<bigint>();
+  const [wantsOffsite, setWantsOffsite] = useState(false);
   const { value, problem, isDenied } = useFetched(
     (signal) => api.apps.listBackups({ application }, { signal }),
     `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
@@ -25,59 +28,89 @@ export function AppBackups({ cluster, application }: { cluster: Cluster; applica
   const listed = useFetched((signal) => api.volumes.list({}, { signal }), value?.moments.at(-1)?.atMs);
   const titleOf = (name: string) =>
     value?.coveredFolders[name] ?? volumeTitleIn(listed.value?.volumes ?? [], name);
+  // On a single machine, the owner backs up the whole cluster instead of one application.
+  const canBackUp = !value?.isOnlyOffsite || caller.scope !== "";
+  const view = { application, titleOf, nowMs: cluster.agentTime(Date.now()) };
   // Hide the section if the client's token may not list backups.
   if (isDenied) return null;
   return (
     <section>
       <h2>Backups</h2>
-      <ActionButton
-        label="Back up"
-        needs="AppService/Backup"
-        icon="disk"
-        title={`Back up ${application}?`}
-        confirm="Back up now"
-        preview={previewOf((_form, call) => api.previews.backup({ application }, call))}
-        run={async (_form, { call }) => {
-          const done = await api.apps.backup({ application }, call);
-          const { atMs, nodes } = done.moment!;
-          setMadeAtMs(atMs);
-          return {
-            text: `${application} is backed up on ${nodes.join(", ")}`,
-            warnings: backupWarnings(done),
-          };
-        }}
-      />
+      {canBackUp && (
+        <ActionButton
+          label="Back up"
+          needs="AppService/Backup"
+          icon="disk"
+          title={`Back up ${application}?`}
+          confirm="Back up now"
+          preview={previewOf((_form, call) => api.previews.backup({ application }, call))}
+          run={async (_form, { call }) => {
+            const done = await api.apps.backup({ application }, call);
+            const { atMs, nodes } = done.moment!;
+            setMadeAtMs(atMs);
+            return {
+              text: `${application} is backed up ${placeOf(nodes)}`,
+              warnings: backupWarnings(done),
+            };
+          }}
+        />
+      )}
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
       </p>)}
+      <RestorePoints {...view} moments={value?.moments ?? []} />
       {value?.hasOffsiteTarget && (
-        <p>
-          <code>{commandLine`hypercore backup list ${application} --offsite`}</code>{" "}
-          lists its offsite backups.
-        </p>
+        wantsOffsite || value.isOnlyOffsite
+          ? <OffsiteBackups {...view} madeAtMs={madeAtMs} />
+          : <button type="button" onClick={() => setWantsOffsite(true)}>Show offsite backups</button>
       )}
-      <ol class="revisions">
-        {value?.moments.toReversed().map((restorePoint) => (
-          <RestorePoint
-            key={String(restorePoint.atMs)}
-            application={application}
-            nowMs={cluster.agentTime(Date.now())}
-            restorePoint={{
-              ...restorePoint,
-              volumes: restorePoint.volumes.map(titleOf),
-            }}
-          />
-        ))}
-      </ol>
     </section>
   );
 }
 
+interface View {
+  application: string;
+  nowMs: number;
+  /** Returns the name under which the user knows a volume. */
+  titleOf: (volume: string) => string;
+}
+
+/** `madeAtMs` is the time of the last backup that the user has made on this page. */
+function OffsiteBackups({ madeAtMs, ...view }: View & { madeAtMs?: bigint }) {
+  const { value, problem } = useFetched(
+    (signal) => api.apps.listBackups({ application: view.application, offsite: true }, { signal }),
+    `${madeAtMs} ${usePeriod(OFFSITE_REFRESH_MS)}`,
+  );
+  return (
+    <>
+      <h3>Offsite backups</h3>
+      {caller.scope === "" && (
+        <p>
+          <code>hypercore backup offsite backup</code> backs up the whole cluster now.
+        </p>
+      )}
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {value === undefined && problem === undefined && <p>Reading the offsite target…</p>}
+      {value?.moments.length === 0 && <p>No offsite backup has the data of {view.application}.</p>}
+      <RestorePoints {...view} moments={value?.moments ?? []} offsite />
+    </>
+  );
+}
+
+function RestorePoints({ moments, ...view }: View & { moments: readonly AppMoment[]; offsite?: boolean }) {
+  return (
+    <ol class="revisions">
+      {moments.toReversed().map((each) => (
+        <RestorePoint key={String(each.atMs)} restorePoint={each} {...view} />
+      ))}
+    </ol>
+  );
+}
+
 function RestorePoint(
-  { application, nowMs, restorePoint: { atMs, volumes, nodes, isLost } }: {
-    application: string;
-    nowMs: number;
+  { application, nowMs, titleOf, offsite, restorePoint: { atMs, volumes, nodes, isLost } }: View & {
     restorePoint: AppMoment;
+    offsite?: boolean;
   },
 ) {
   const date = new Date(Number(atMs));
@@ -85,7 +118,7 @@ function RestorePoint(
   return (
     <li>
       <div class="head">
-        <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
+        <span>{volumes.map(titleOf).join(", ")} {placeOf(nodes)}</span>
         <time dateTime={date.toISOString()}>{time}</time>
         {isLost ? <span class="problem">Cannot be restored: a backup file is damaged</span> : (
           <ActionButton
@@ -94,9 +127,10 @@ function RestorePoint(
             isDestructive
             title={`Restore the data of ${application} from the backup of ${time}?`}
             confirm={`Restore ${application}`}
-            preview={previewOf((_form, call) => api.previews.restore({ application, atMs }, call))}
+            preview={previewOf((_form, call) => api.previews.restore({ application, atMs, offsite }, call))}
             run={async (_form, { plan, call }) => {
-              const done = await api.apps.restore({ application, atMs: plan.atMs, ...consentOf(plan) }, call);
+              const request = { application, atMs: plan.atMs, offsite, ...consentOf(plan) };
+              const done = await api.apps.restore(request, call);
               return {
                 text: `${application} was restored from the backup of ${time}`,
                 warnings: restoreWarnings(done),
@@ -107,4 +141,9 @@ function RestorePoint(
       </div>
     </li>
   );
+}
+
+/** Says where a restore point is stored. An offsite one is on no node. */
+function placeOf(nodes: readonly string[]): string {
+  return nodes.length === 0 ? "offsite" : `on ${nodes.join(", ")}`;
 }

@@ -106,7 +106,10 @@ function single(
     const age = formatDuration(nowMs - Number(backup.atMs));
     notes.push(`Its newest backup is ${age} old, on ${formatNames(backup.nodes)}.`);
   } else if (isFolder) notes.push("Backups do not include bind mounts.");
-  else if (volume !== undefined) notes.push("No other node has a backup of it.");
+  else if (volume !== undefined && !volume.offsiteAtMs) notes.push("No other node has a backup of it.");
+  if (volume?.offsiteAtMs) {
+    notes.push(`Its newest offsite backup is ${formatDuration(nowMs - Number(volume.offsiteAtMs))} old.`);
+  }
   notes.push(
     (volume?.wantedCopies ?? 0) > 1
       ? "It is not mirrored yet."

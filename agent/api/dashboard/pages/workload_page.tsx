@@ -1,5 +1,6 @@
 import type { NodeMetrics, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ActionButton } from "../components/action.tsx";
+import { WithPaths } from "../components/directory_paths.tsx";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import { Chart } from "../components/chart.tsx";
@@ -51,7 +52,11 @@ export function WorkloadPage({ cluster, name }: { cluster: Cluster; name: string
           <WorkloadActions cluster={cluster} workload={workload} title={title} />
         </div>
       </div>
-      {workload.reason !== "" && <p class="problem">{workload.reason}</p>}
+      {workload.reason !== "" && (
+        <p class="problem">
+          <WithPaths text={workload.reason} />
+        </p>
+      )}
       <div class="charts">
         <Chart title="CPU" values={history.cpus} now={metrics.cpus} format={formatCpus} />
         <Chart
