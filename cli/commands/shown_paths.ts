@@ -4,7 +4,7 @@
  */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
-import { MANAGED_VOLUME, withDirectoryPaths } from "../../agent/spec/home/directory_names.ts";
+import { MANAGED_VOLUME, withDirectoryPaths } from "../../runtime/lib/wording/directory_names.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 

@@ -1,7 +1,7 @@
 /** `hypercore check --safe-to-reboot`: lets a script reboot the machines of a cluster one after another. See docs/guides/maintenance.md. */
 
 import { Code, ConnectError } from "@connectrpc/connect";
-import { withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import { withDirectoryPaths } from "../../../runtime/lib/wording/directory_names.ts";
 import { LossService, type RebootState } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";

@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import type { DirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import type { DirectoryPaths } from "../../../runtime/lib/wording/directory_names.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { enteredDirectory, managedDirectories } from "../../compose/managed_directories.ts";

@@ -1,4 +1,4 @@
-import { withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import { withDirectoryPaths } from "../../../runtime/lib/wording/directory_names.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import {

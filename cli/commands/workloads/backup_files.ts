@@ -1,7 +1,7 @@
 /** Lists and copies single files of a backup. */
 
 import { posix, resolve } from "node:path";
-import { type DirectoryPaths, withDirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
+import { type DirectoryPaths, withDirectoryPaths } from "../../../runtime/lib/wording/directory_names.ts";
 import {
   type BackupFile,
   BackupFileService,

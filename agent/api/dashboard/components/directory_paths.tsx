@@ -1,4 +1,4 @@
-import { MANAGED_VOLUME, withDirectoryPaths } from "../../../spec/home/directory_names.ts";
+import { MANAGED_VOLUME, withDirectoryPaths } from "../../../../runtime/lib/wording/directory_names.ts";
 import { api } from "../api.ts";
 import { useFetched } from "./use_fetched.ts";
 
