@@ -50,7 +50,7 @@ async function actionsOn(page: Page): Promise<string[]> {
 async function logIn(page: Page, token: string): Promise<void> {
   await page.run("localStorage.clear()");
   await page.tab.reload();
-  await page.sees(/API token/);
+  await page.tab.waitForSelector(".login input");
   await page.run("document.querySelector('input').focus()");
   await page.tab.keyboard.sendCharacter(token);
   await page.tab.keyboard.press("Enter");
