@@ -48,13 +48,14 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
   const action = `Cannot drain "${node}"`;
   const uncordon = commandLine`hypercore node uncordon ${node}`;
   const preview = await fetchPreview((previews) => previews.drain({ node }), { api, action });
-  if (preview !== undefined) await printPreview(preview, io);
   using interrupt = untilInterrupted(io);
   let isStored: boolean | undefined;
   async function* steps() {
     const request = { node, minUptimeMs: options.minUptime };
     try {
       for await (const step of api.client(ClusterAdminService).drain(request, interrupt.callOptions)) {
+        // Wait for the first step, so that a rejected drain prints only its error.
+        if (isStored === undefined && preview !== undefined) await printPreview(preview, io);
         isStored = step.isStored;
         yield step;
       }
