@@ -91,14 +91,17 @@ export class ProofLogs {
   /**
    * Removes the proof logs of stopped workloads that have expired, and the oldest such logs if the total size
    * exceeds the limit. Logs of the workloads in `live` are kept. The log of a workload that has moved to another
-   * node does not age until that workload is removed. Returns the number of removed logs.
+   * node does not age until that workload is removed. A log that was written within `sparedMs` is always kept.
+   * Returns the number of removed logs.
    */
   async sweep(
     live: ReadonlySet<string>,
-    options: { nowMs: number; retentionMs?: number; maxBytes?: number },
+    options: { nowMs: number; retentionMs?: number; maxBytes?: number; sparedMs?: number },
   ): Promise<number> {
     const { nowMs, retentionMs = STOPPED_LOG_RETENTION_MS, maxBytes = MAX_STOPPED_LOG_BYTES } = options;
     const stopped = (await this.#list()).filter(({ id }) => !live.has(id));
+    const sparedAfterMs = nowMs - (options.sparedMs ?? -Infinity);
+    const spared = new Set(stopped.filter(({ changedMs }) => changedMs > sparedAfterMs).map(({ id }) => id));
     for (const moved of stopped.filter(({ id }) => this.#isInCluster(id))) {
       await Deno.utime(moved.path, new Date(nowMs), new Date(nowMs)).catch(ignoreMissing);
       moved.changedMs = nowMs;
@@ -113,7 +116,7 @@ export class ProofLogs {
     let removed = 0;
     for (const { id, path, size, changedMs } of stopped) {
       bytes += size;
-      if (bytes <= maxBytes && nowMs - changedMs <= retentionMs) continue;
+      if (spared.has(id) || (bytes <= maxBytes && nowMs - changedMs <= retentionMs)) continue;
       await Deno.remove(path).catch(ignoreMissing);
       this.#origins.delete(id);
       removed++;

@@ -208,6 +208,7 @@ Deno.test("logs of stopped workloads are bounded in age and size", () =>
     assert.equal(await logs.sweep(new Set(["a", "d"]), { nowMs, retentionMs: 4_000 }), 1);
     assert.deepEqual((await logs.ids()).sort(), ["a", "c", "d"]);
     const { size } = await Deno.stat(`${logs.dir}/c.jsonl`);
+    assert.equal(await logs.sweep(new Set(["d"]), { nowMs, maxBytes: size, sparedMs: 10_000 }), 0);
     assert.equal(await logs.sweep(new Set(["d"]), { nowMs, maxBytes: size }), 1);
     assert.deepEqual((await logs.ids()).sort(), ["c", "d"]);
     assert.equal(await logs.sweep(new Set(), { nowMs: nowMs + 1e9 }), 3);

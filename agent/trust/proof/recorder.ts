@@ -23,6 +23,8 @@ export const MAX_CONCURRENT_PROOFS = 4;
 const MAX_QUEUED_PER_LOG = 64;
 /** Interval at which expired proof logs are removed, milliseconds. */
 const SWEEP_INTERVAL_MS = 600_000;
+/** Age up to which a proof may be missing from the sums of usage, which are stored every five minutes; milliseconds. */
+const UNCOUNTED_MS = 480_000;
 /**
  * Delay before new proofs (signed reports of resource use) are published, in milliseconds. The delay lets the
  * proofs of all workloads for one interval be published together.
@@ -371,7 +373,7 @@ export class ProofRecorder implements AsyncDisposable {
     if (monotonicMs() - this.#sweptMs < SWEEP_INTERVAL_MS) return;
     this.#sweptMs = monotonicMs();
     const live = new Set([...workloads.list().map(({ id }) => id), ...this.#tracked.keys()]);
-    const removed = await logs.sweep(live, { nowMs: nowMs(), retentionMs });
+    const removed = await logs.sweep(live, { nowMs: nowMs(), retentionMs, sparedMs: UNCOUNTED_MS });
     if (removed > 0) log.info("removed expired proof logs of stopped workloads", { removed });
   }
 }
