@@ -1994,6 +1994,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.VolumeOperation.bytes_per_second": "Transfer rate, averaged over the last 30 seconds.",
   "hypercore.v1.RemoveVolumeRequest.node": "Name or id of the volume's node; required if several nodes have a volume with this name.",
   "hypercore.v1.RemoveVolumeRequest.lost": "Discards a volume whose data is missing on its node, so that the name can be used again.",
+  "hypercore.v1.RemoveVolumeRequest.is_managed_directory": "Set between nodes. The volume is removed only if it is mounted at a managed directory that is empty.",
   "hypercore.v1.SetAsideVolumeRequest.node": "Name or id of the volume's node; required if several nodes have a volume with this name.",
   "hypercore.v1.SetAsideVolumeRequest.is_renewal": "Set if this is an anonymous volume that is being replaced by a fresh one from the service's image.\n`check` then does not warn about the data that is set aside.",
   "hypercore.v1.SetAsideVolumeResponse.kept_as": "Name of the volume that has the data now: NAME-YYYYMMDD-HHMMSS, or NAME-previous-YYYYMMDD-HHMMSS if the\nrequest had `is_renewal`.",

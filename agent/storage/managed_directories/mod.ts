@@ -176,11 +176,12 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     return managed === undefined || mountsOfManagedDirectory(managed).live?.path !== path;
   }
 
-  async releaseEmpty(name: string): Promise<void> {
+  async releaseEmpty(name: string): Promise<boolean> {
     const { signal } = this.#closing;
+    let isReleased = false;
     for (const managed of await this.#read()) {
       if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
-      if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
+      if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return false;
       // Turn the empty managed directory back into a plain directory. Use the normal copying procedure
       // although it is empty, to preserve its owner and mode, and any file that is written in the meantime.
       using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
@@ -188,7 +189,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
       await copy.finish(signal);
       await copy.install();
       await this.#publishing.run();
+      isReleased = true;
     }
+    return isReleased;
   }
 
   async evictShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {

@@ -45,9 +45,9 @@ export interface ManagedDirectoryVolumes {
   isCutOff(path: string): boolean;
   /**
    * Turns a volume's managed directory back into a plain directory, if the volume is mounted there and the
-   * user has emptied it.
+   * user has emptied it. Returns whether it has done so.
    */
-  releaseEmpty(name: string): Promise<void>;
+  releaseEmpty(name: string): Promise<boolean>;
   /**
    * Blocks shells whose working directory is inside a volume from reading it, after the volume was set aside
    * under another name.
@@ -59,3 +59,6 @@ export interface ManagedDirectoryVolumes {
    */
   unmountLive(name: string): void;
 }
+
+/** The way to remove the volume of a managed directory that has no home node. */
+export const MOUNT_AND_EMPTY = 'mount it with "hypercore checkout APP DIR", and delete its files there first';

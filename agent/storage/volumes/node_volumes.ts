@@ -20,6 +20,7 @@ import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
+import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
 import type { PlannedCopies } from "./mirrored_volumes.ts";
@@ -472,14 +473,25 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /**
    * If a local volume is mounted at a managed directory and is empty, turns that directory back into an
    * ordinary one, so that the volume can be removed. Throws `unavailable` if no majority of the nodes that
-   * vote on the volume's state responds.
+   * vote on the volume's state responds. With `isRequired`, throws `precondition` if it releases nothing.
    */
-  async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
+  async releaseEmpty(
+    { id, name }: Pick<VolumePrimary, "id" | "name">,
+    { isRequired }: { isRequired: boolean },
+  ): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;
-    if (managedDirectories === undefined || (await managedDirectories.pathsOf(name)).length === 0) return;
-    const { value, isCurrent } = await registers.read(registers.records.get(id)!);
-    if (!isCurrent) throw noMajority(value);
-    await managedDirectories.releaseEmpty(name);
+    if (managedDirectories !== undefined && (await managedDirectories.pathsOf(name)).length > 0) {
+      const { value, isCurrent } = await registers.read(registers.records.get(id)!);
+      if (!isCurrent) throw noMajority(value);
+      if (await managedDirectories.releaseEmpty(name)) return;
+    }
+    if (!isRequired) return;
+    await this.#requireUnmanaged(name);
+    // The directory has lost its home node since the called node looked, and may still have its files.
+    throw new RuntimeError(
+      "precondition",
+      `Cannot remove volume "${name}": it is a managed directory; ${MOUNT_AND_EMPTY}`,
+    );
   }
 
   /**

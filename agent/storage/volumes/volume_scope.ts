@@ -31,7 +31,12 @@ export const VOLUME_FIELDS: FieldRules = [
     ...all("free", "node isRenewal"),
   }),
   rules(volume.ExportVolumeRequestSchema, { name: ownVolume, ...all("free", "node fromSnapshot") }),
-  rules(volume.RemoveVolumeRequestSchema, { name: ownVolume, node: "free", lost: "free" }),
+  rules(volume.RemoveVolumeRequestSchema, {
+    name: ownVolume,
+    node: "free",
+    lost: "free",
+    isManagedDirectory: "free",
+  }),
   rules(volume.AcknowledgeVolumeRequestSchema, { name: ownVolume }),
   rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
   rules(volume.ImportVolumeStartSchema, { name: ownVolume, node: "free" }),

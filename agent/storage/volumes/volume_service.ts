@@ -25,6 +25,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
+import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { checkNewVolumeName, checkVolumeRole } from "./managed_directory_access.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import {
@@ -126,7 +127,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       const operations = (await running()).filter(({ volume }) => name === "" || volume === name);
       return create(ListVolumesResponseSchema, { volumes, closedMirrors, operations });
     },
-    async remove({ name, lost }) {
+    async remove({ name, lost, isManagedDirectory }) {
       const volume = await find(name);
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
@@ -136,7 +137,9 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           "its data is missing on its node; --lost discards that data, and frees the name",
         );
       }
-      if (!isMissing && volume.usedBy === undefined) await options.volumes.releaseEmpty(volume);
+      if (!isMissing && volume.usedBy === undefined) {
+        await options.volumes.releaseEmpty(volume, { isRequired: isManagedDirectory });
+      }
       if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
@@ -322,14 +325,18 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         directory !== undefined && !request.lost &&
         volumeRecords.homes.ofVolumes([request.name]) === undefined
       ) {
-        const wayOut = 'mount it with "hypercore checkout APP DIR", and delete its files there first';
-        throw refusal("remove", request.name, `it is the managed directory ${directory.path}; ${wayOut}`);
+        throw refusal(
+          "remove",
+          request.name,
+          `it is the managed directory ${directory.path}; ${MOUNT_AND_EMPTY}`,
+        );
       }
-      if (live?.isSelf) return await local.remove(request, context);
+      const checked = { ...request, isManagedDirectory: directory !== undefined && !request.lost };
+      if (live?.isSelf) return await local.remove(checked, context);
       // Forward the request to the volume's node without a timeout, because the removal there waits for other
       // operations on the volume.
       if (live !== undefined) {
-        return await network.client(VolumeService, live.id).remove(request, forwarded(context));
+        return await network.client(VolumeService, live.id).remove(checked, forwarded(context));
       }
       const reason = `node "${node}" is unreachable; if it is gone for good, ${adviseNodeLost(node)}`;
       throw refusal("remove", request.name, reason);
