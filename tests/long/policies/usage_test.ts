@@ -9,20 +9,10 @@ import {
   step,
 } from "../../e2e/support/live_cluster.ts";
 import { busyboxImage } from "../../support/images.ts";
+import { BURN, BURN_S } from "./burn.ts";
 import { verifyByHand } from "./by_hand.ts";
 
 const IMAGE = "test/burner:1";
-/** CPU time of each burn, in seconds. */
-const BURN_S = 4;
-/**
- * Uses the CPU until the kernel has counted {@linkcode BURN_S} for the shell, however busy the machine is. Fields
- * 14 and 15 of `stat` are the user and system time, in hundredths of a second.
- */
-const BURN = /* sh */ `used=0
-while [ "$used" -lt ${BURN_S * 100} ]; do
-  read -r _ _ _ _ _ _ _ _ _ _ _ _ _ user system _ </proc/$$/stat
-  used=$((user + system))
-done`;
 const TOLERANCE = 0.05;
 
 function composeFile(version: number): string {
