@@ -33,7 +33,7 @@ export async function missingForCopies(
 ): Promise<string | undefined> {
   for (const [program, name] of Object.entries(PROGRAMS)) {
     if (findProgram(program, dirs) === undefined) {
-      return `${program} is missing (Debian: ${commandLine`apt-get install ${name}`})`;
+      return `${program} is missing (Debian: ${commandLine`apt-get install ${name.split(" ")}`})`;
     }
   }
   for (const [device, module] of Object.entries(DEVICES)) {
