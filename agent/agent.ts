@@ -381,6 +381,7 @@ function runtimeSettings(config: AgentConfig, subnets: MachineSubnets) {
   const openImages = imageStore({
     mirrors: {},
     insecureRegistries: config.insecureRegistries,
+    diskReserve: config.diskReserve,
     credentials: dockerConfigCredentials(dockerConfigFile()),
   });
   return { ...config, ...subnets, proxyHosts: config.proxyBindHosts, logLimits, openImages };

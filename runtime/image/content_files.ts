@@ -57,7 +57,11 @@ export async function removeNamelessIngests(client: ContainerdClient, signal?: A
   }
 }
 
-async function visibleRoot(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
+/** Returns the directory of containerd's content store, or undefined if this process cannot see it. */
+export async function visibleRoot(
+  client: ContainerdClient,
+  signal?: AbortSignal,
+): Promise<string | undefined> {
   const root = await contentRoot(client, signal);
   return root !== undefined && await Deno.stat(root).then(() => true, () => false) ? root : undefined;
 }

@@ -1,5 +1,3 @@
-import type { Reclaim } from "../disk_level.ts";
-import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { readArchive } from "./archive.ts";
@@ -23,17 +21,16 @@ import { checkConfig, layersToUnpack, registerImage } from "./records.ts";
 import { parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
+import { ImageSpace, type SpaceContext } from "./space.ts";
 import { labelLayer, unpackLayer, unpackUntrustedLayer } from "./unpack.ts";
 
-export interface LoadContext {
-  client: ContainerdClient;
+export interface LoadContext extends SpaceContext {
   snapshotter: string;
   /** The platform that images must support. */
   host: Platform;
   chains: KeyedLock;
   /** Other nodes of the cluster, which provide blobs that an archive omits. */
   members?: ImageMembers;
-  reclaim?: Reclaim;
   wait: Wait;
 }
 
@@ -99,8 +96,11 @@ class Load {
   readonly #files = new Map<string, Stored>();
   readonly #links = new Map<string, string>();
   readonly #id = crypto.randomUUID();
+  readonly #space: ImageSpace;
 
-  constructor(readonly context: LoadContext, readonly leaseId: string, readonly signal?: AbortSignal) {}
+  constructor(readonly context: LoadContext, readonly leaseId: string, readonly signal?: AbortSignal) {
+    this.#space = new ImageSpace(context, "load the image archive");
+  }
 
   async store(source: AsyncIterable<Uint8Array>): Promise<void> {
     for await (const entry of readArchive(source, this.signal)) {
@@ -108,8 +108,11 @@ class Load {
         this.#links.set(entry.path, entry.target);
         continue;
       }
-      await this.context.reclaim?.("layers", entry.size);
-      const { digest } = await this.#ingest(entry.size, () => entry.data);
+      await this.#space.require(entry.size);
+      const { digest } = await this.#ingest(
+        entry.size,
+        () => this.#space.whileFitting(entry.data, entry.size),
+      );
       this.#files.set(entry.path, { digest, size: entry.size });
     }
   }
@@ -152,7 +155,7 @@ class Load {
     top: Document,
     { image, onName, knownLayers }: Pick<LoadOptions, "onName" | "knownLayers"> & { image: string },
   ): Promise<void> {
-    const { client, snapshotter, chains, host, reclaim, wait } = this.context;
+    const { client, snapshotter, chains, host, wait } = this.context;
     const { leaseId, signal } = this;
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
       throw new RuntimeError(
@@ -188,7 +191,7 @@ class Load {
       const isTrusted = knownLayers === undefined ||
         knownLayers.get(layer.descriptor.digest) === layer.diffId;
       await (isTrusted ? unpackLayer : unpackUntrustedLayer)(
-        { client, snapshotter, chains, reclaim, leaseId, signal },
+        { client, snapshotter, chains, space: this.#space, leaseId, signal },
         layer,
       );
       await labelLayer(client, layer, signal);
@@ -208,7 +211,7 @@ class Load {
     const found = await hasContent(client, digest, signal)
       ? undefined
       : await members?.find(digest, [digest], { isStarting: false, signal });
-    if (found !== undefined) await this.context.reclaim?.("layers", size);
+    if (found !== undefined) await this.#space.require(size);
     const source = async function* (offset: number) {
       yield* found?.read(digest, { offset, endBytes: size, signal }) ?? [];
     };

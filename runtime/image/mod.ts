@@ -44,6 +44,7 @@ import { RegistryClient } from "./registry.ts";
 import type { Wait } from "./retry.ts";
 import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
+import { ImageSpace } from "./space.ts";
 import { AbortScope, SingleFlight, sleep } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
@@ -71,6 +72,8 @@ export interface ImageStoreOptions {
   /** Registry hosts for which plain HTTP is allowed, in addition to loopback addresses. */
   insecureRegistries: readonly string[];
   credentials: CredentialStore;
+  /** Fraction of a disk's bytes and inodes that images must leave free; none by default. */
+  diskReserve?: number;
   /** Stall timeout of a registry connection: maximum time without received data, in milliseconds. */
   stallTimeoutMs?: number;
   /** Waits before a retry; replaced in tests. */
@@ -123,6 +126,7 @@ export class ImageStore implements AsyncDisposable {
     this.#context = {
       client: options.client,
       snapshotter: options.snapshotter,
+      diskReserve: options.diskReserve ?? 0,
       host: options.host ?? hostPlatform(),
       registry: this.#registryClient(async (registry, signal) =>
         this.#sharedLogin(registry) ?? await options.credentials(registry, signal)
@@ -465,7 +469,7 @@ export class ImageStore implements AsyncDisposable {
     if (content === undefined) return undefined;
     const chainId = chainIds(content.config.diffIds).at(-1)!;
     const image = { name, digest, chainId, config: content.config.config };
-    if (!await this.#isUnpacked(chainId, signal) && !await this.#unpackHere(content, signal)) {
+    if (!await this.#isUnpacked(chainId, signal) && !await this.#unpackHere({ ...content, name }, signal)) {
       return undefined;
     }
     this.#recent.add(image);
@@ -479,12 +483,13 @@ export class ImageStore implements AsyncDisposable {
   }
 
   async #unpackHere(
-    content: { manifest: Manifest; config: ConfigFile },
+    content: { name: string; manifest: Manifest; config: ConfigFile },
     signal?: AbortSignal,
   ): Promise<boolean> {
     return await withLease(this.#options.client, async (leaseId) => {
-      const { client, snapshotter, chains, reclaim } = this.#context;
-      const context = { client, snapshotter, chains, reclaim, leaseId, signal };
+      const { client, snapshotter, chains } = this.#context;
+      const space = new ImageSpace(this.#context, `unpack image "${content.name}"`);
+      const context = { client, snapshotter, chains, space, leaseId, signal };
       for (const layer of layersToUnpack(content.manifest, content.config)) {
         if (await findLayer(context, layer.chainId) !== undefined) continue;
         if (!await hasContent(client, layer.descriptor.digest, signal)) return false;

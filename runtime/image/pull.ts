@@ -1,11 +1,8 @@
 import { createHash } from "node:crypto";
-import { statfs } from "node:fs/promises";
-import type { ContainerdClient } from "../containerd/client.ts";
-import { formatSize, type Reclaim } from "../disk_level.ts";
+import { formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type KeyedLock, Semaphore } from "../lib/locks.ts";
 import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
-import { contentRoot } from "./content_files.ts";
 import type { Downloads } from "./local_blobs.ts";
 import type { Endpoint } from "./endpoints.ts";
 import { withLease } from "./lease.ts";
@@ -24,6 +21,7 @@ import { type Reference, repositoryOf } from "./reference.ts";
 import type { RegistryClient } from "./registry.ts";
 import type { Wait } from "./retry.ts";
 import { type SelectedImage, selectImage } from "./select.ts";
+import { ImageSpace, type SpaceContext } from "./space.ts";
 import { labelLayer, unpackLayer } from "./unpack.ts";
 
 /** Maximum number of concurrent downloads per pull. */
@@ -35,15 +33,13 @@ const MAX_PARALLEL_DOWNLOADS = 4;
 const MAX_ATTEMPTS = 3;
 
 /** Dependencies that all image pulls of an image store share. */
-export interface PullContext {
-  client: ContainerdClient;
+export interface PullContext extends SpaceContext {
   snapshotter: string;
   /** The platform that images must support. */
   host: Platform;
   registry: RegistryClient;
   /** Other nodes of the cluster, from which images can be downloaded. Absent until this node has joined the cluster. */
   members?: ImageMembers;
-  reclaim?: Reclaim;
   downloads: Downloads;
   /** Serializes downloads per blob digest. */
   blobs: KeyedLock;
@@ -112,14 +108,16 @@ interface PullRequest {
 class Pull {
   readonly #work: Promise<unknown>[] = [];
   readonly #source: ImageSource;
+  readonly #space: ImageSpace;
 
   constructor(readonly context: PullContext, readonly request: PullRequest) {
     this.#source = new ImageSource(context, request);
+    this.#space = new ImageSpace(context, `pull image "${request.reference.name}"`);
   }
 
   async run(): Promise<void> {
     const { context, request } = this;
-    const { client, snapshotter, chains, host, reclaim, wait } = context;
+    const { client, snapshotter, chains, host, wait } = context;
     const { leaseId, signal } = request;
     const { top, image } = await this.#resolve();
     const { parsed } = image.manifest;
@@ -138,7 +136,7 @@ class Pull {
       host,
       selected: image,
     });
-    await requireSpace(client, [...blobs.values()], { image: image.name, reclaim, signal });
+    await this.#requireSpace([...blobs.values()]);
     const layers = layersToUnpack(parsed, config);
     const slots = new Semaphore(MAX_PARALLEL_DOWNLOADS);
     const downloads = new Map<string, Promise<void>>();
@@ -155,7 +153,7 @@ class Pull {
       const blob = progress.get(layer.descriptor.digest)!;
       blob.status("unpacking");
       await labelLayer(client, layer, signal);
-      await unpackLayer({ client, snapshotter, chains, reclaim, leaseId, signal }, layer);
+      await unpackLayer({ client, snapshotter, chains, space: this.#space, leaseId, signal }, layer);
       blob.status("done");
     }
     await registerImage({ ...image, config, isPulled: true }, { client, snapshotter, leaseId, wait, signal });
@@ -209,6 +207,25 @@ class Pull {
   }
 
   /**
+   * Checks the sizes of an image's blobs before their download. Throws `invalid` for an implausible layer size, and `exhausted` if
+   * the disk has no space for the missing blobs.
+   */
+  async #requireSpace(blobs: readonly Descriptor[]): Promise<void> {
+    const { reference, signal } = this.request;
+    let missingBytes = 0;
+    for (const { digest, size } of blobs) {
+      if (size > MAX_LAYER_BYTES) {
+        const reason = `layer ${digest} has ${formatSize(size)}, and ${
+          formatSize(MAX_LAYER_BYTES)
+        } is the limit`;
+        throw new RuntimeError("invalid", `Cannot pull image "${reference.name}": ${reason}`);
+      }
+      if (!await hasContent(this.context.client, digest, signal)) missingBytes += size;
+    }
+    await this.#space.require(missingBytes, UNPACKED_FACTOR * missingBytes);
+  }
+
+  /**
    * Downloads a blob into the content store unless it exists. Waits while another pull downloads the same
    * blob.
    */
@@ -227,7 +244,8 @@ class Pull {
         size,
         digest,
         labels: { [`containerd.io/distribution.source.${reference.registry}`]: reference.repository },
-        source: (offset) => this.#source.blob(descriptor, { ...options, offset }),
+        source: (offset) =>
+          this.#space.whileFitting(this.#source.blob(descriptor, { ...options, offset }), size - offset),
         onOffset: (offset) => {
           if (isEarlier) progress.status("downloading");
           progress.bytes(offset, { isEarlier });
@@ -239,7 +257,8 @@ class Pull {
     return blobs.run(digest, async () => {
       const { existed } = await store({ fromRegistry: false }).catch((error) => {
         // Another node may have sent damaged data, so the blob is downloaded from the registry instead.
-        if (signal.aborted || !this.#source.isFromMembers(digest)) throw error;
+        const lacksSpace = error instanceof RuntimeError && error.code === "exhausted";
+        if (signal.aborted || lacksSpace || !this.#source.isFromMembers(digest)) throw error;
         return store({ fromRegistry: true });
       });
       downloads.stored(digest, size);
@@ -309,7 +328,10 @@ class ImageSource {
    */
   async document(digest: string, from: { onlyMembers: boolean }): Promise<Document> {
     await this.findPart(digest, from);
-    return await this.#documentOfMembers(digest) ?? await this.#fromRegistry(digest);
+    const document = await this.#documentOfMembers(digest);
+    // containerd on the other node can collect an unreferenced manifest between the search and the read.
+    if (document === undefined && from.onlyMembers) throw this.#notOnMembers(digest);
+    return document ?? await this.#fromRegistry(digest);
   }
 
   /**
@@ -317,11 +339,14 @@ class ImageSource {
    * if the image reference has a digest. With `onlyMembers`, throws `not-found` if no node has it.
    */
   async findPart(digest: string, { onlyMembers }: { onlyMembers: boolean }): Promise<void> {
-    const { digest: top, name } = this.#image.reference;
+    const { digest: top } = this.#image.reference;
     if (top !== undefined) await this.#search(top, [digest], { isStarting: false });
-    if (onlyMembers && !await this.#members?.has(digest)) {
-      throw new RuntimeError("not-found", `Cannot pull image "${name}": no reachable node has ${digest}`);
-    }
+    if (onlyMembers && !await this.#members?.has(digest)) throw this.#notOnMembers(digest);
+  }
+
+  #notOnMembers(digest: string): RuntimeError {
+    const { name } = this.#image.reference;
+    return new RuntimeError("not-found", `Cannot pull image "${name}": no reachable node has ${digest}`);
   }
 
   /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */
@@ -498,57 +523,3 @@ export const MAX_LAYER_BYTES = 128 * 2 ** 30;
  * state the unpacked size.
  */
 const UNPACKED_FACTOR = 4;
-
-/**
- * Checks the sizes of an image's blobs before their download. Throws `invalid` for an implausible layer size, and `exhausted` if
- * the disk of containerd's content store has no space for the missing blobs, even after `reclaim`.
- */
-export async function requireSpace(
-  client: ContainerdClient,
-  blobs: readonly Descriptor[],
-  options: { image: string; reclaim?: Reclaim; signal?: AbortSignal },
-): Promise<void> {
-  const { image, reclaim, signal } = options;
-  const tooLarge = blobs.find(({ size }) => size > MAX_LAYER_BYTES);
-  if (tooLarge !== undefined) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot pull image "${image}": layer ${tooLarge.digest} has ${formatSize(tooLarge.size)}, and ${
-        formatSize(MAX_LAYER_BYTES)
-      } is the limit`,
-    );
-  }
-  const missing: Descriptor[] = [];
-  for (const blob of blobs) if (!await hasContent(client, blob.digest, signal)) missing.push(blob);
-  await reclaim?.("layers", UNPACKED_FACTOR * totalOf(missing));
-  const freeBytes = await freeContentBytes(client, signal) ?? Infinity;
-  if (totalOf(missing) <= freeBytes) return;
-  throw new RuntimeError(
-    "exhausted",
-    `Cannot pull image "${image}": it takes ${formatSize(totalOf(missing))}, and the disk has ${
-      formatSize(freeBytes)
-    } free`,
-  );
-}
-
-/**
- * Returns the free disk space of the content store, in bytes. Returns undefined if its directory is not accessible, for example
- * because containerd runs in a container.
- */
-async function freeContentBytes(
-  client: ContainerdClient,
-  signal: AbortSignal | undefined,
-): Promise<number | undefined> {
-  const root = await contentRoot(client, signal);
-  if (root === undefined) return undefined;
-  try {
-    const { bavail, bsize } = await statfs(root);
-    return bavail * bsize;
-  } catch {
-    return undefined;
-  }
-}
-
-function totalOf(blobs: readonly Descriptor[]): number {
-  return blobs.reduce((sum, { size }) => sum + size, 0);
-}

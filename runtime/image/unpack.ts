@@ -1,5 +1,4 @@
 import { dirname } from "node:path";
-import type { Reclaim } from "../disk_level.ts";
 import type { Info } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
@@ -14,6 +13,7 @@ import { snapshotLayers } from "../oci/rootfs.ts";
 import { addLabels } from "./content.ts";
 import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";
+import type { ImageSpace } from "./space.ts";
 
 /**
  * Label of a layer's snapshot with a hash of the names, sizes and times of its files right after unpacking.
@@ -29,7 +29,7 @@ export interface UnpackContext {
    * same layer is not unpacked twice at once.
    */
   chains: KeyedLock;
-  reclaim?: Reclaim;
+  space: ImageSpace;
   leaseId: string;
   signal?: AbortSignal;
 }
@@ -99,7 +99,11 @@ function appliedType(mediaType: string): string {
   return `application/vnd.oci.image.layer.v1.tar+${mediaType.endsWith("zstd") ? "zstd" : "gzip"}`;
 }
 
-async function unpackLocked(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
+async function unpackLocked(
+  context: UnpackContext,
+  layer: LayerToUnpack,
+  { isRetry = false } = {},
+): Promise<void> {
   const { client, snapshotter, leaseId, signal } = context;
   const existing = await findLayer(context, layer.chainId);
   if (existing !== undefined) {
@@ -114,11 +118,10 @@ async function unpackLocked(context: UnpackContext, layer: LayerToUnpack): Promi
       });
     });
   } catch (error) {
-    if (isDiskFull(error) && context.reclaim !== undefined) {
-      // The disk is full. Free as much space as possible and retry, because it is unknown how many bytes and
-      // inodes the layer needs.
-      await context.reclaim("layers", Infinity);
-      return await unpackLocked({ ...context, reclaim: undefined }, layer);
+    const lacksSpace = isDiskFull(error) || error instanceof RuntimeError && error.code === "exhausted";
+    // Free as much space as possible and retry, because it is unknown how many bytes and inodes the layer needs.
+    if (lacksSpace && !isRetry && await context.space.reclaimAll()) {
+      return await unpackLocked(context, layer, { isRetry: true });
     }
     // Another client, such as ctr, has unpacked the same layer in the meantime.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;
@@ -186,21 +189,24 @@ async function withFiles(
     client.snapshots.prepare({ snapshotter, key, parent: layer.parent }, { signal, ...inLease(leaseId) })
   );
   try {
-    const { applied } = await client.diff.apply({
-      diff: {
-        mediaType: appliedType(layer.descriptor.mediaType),
-        digest: layer.descriptor.digest,
-        size: BigInt(layer.descriptor.size),
-      },
-      mounts,
-    }, { signal, timeoutMs: NO_TIMEOUT, ...inLease(leaseId) });
-    if (applied?.digest !== layer.diffId) {
-      throw new RuntimeError(
-        "failed",
-        `Cannot unpack layer "${layer.descriptor.digest}": its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
-      );
-    }
-    await use({ key, dir: await layerDirectory(mounts) });
+    const dir = await layerDirectory(mounts);
+    await context.space.watch(async (signal) => {
+      const { applied } = await client.diff.apply({
+        diff: {
+          mediaType: appliedType(layer.descriptor.mediaType),
+          digest: layer.descriptor.digest,
+          size: BigInt(layer.descriptor.size),
+        },
+        mounts,
+      }, { signal, timeoutMs: NO_TIMEOUT, ...inLease(leaseId) });
+      if (applied?.digest !== layer.diffId) {
+        throw new RuntimeError(
+          "failed",
+          `Cannot unpack layer "${layer.descriptor.digest}": its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
+        );
+      }
+    }, { dir, signal });
+    await use({ key, dir });
   } catch (error) {
     await client.snapshots.remove({ snapshotter, key }).catch((cleanup) => {
       if (!isNotFound(cleanup) && error instanceof RuntimeError && error.code !== "unavailable") {

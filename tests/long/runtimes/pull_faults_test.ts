@@ -84,7 +84,7 @@ Deno.test("layers without enough disk space are rejected before the download", a
   bench.store.whenFull((_disk, bytes) => Promise.resolve(void wanted.push(bytes)));
   const table: [string, number, "invalid" | "exhausted", RegExp][] = [
     ["larger than the limit", MAX_LAYER_BYTES + 1, "invalid", /has 128\.0 GiB, and 128\.0 GiB is the limit/],
-    ["more than the disk has", Math.ceil(bavail * bsize / 90), "exhausted", /the disk has [\d.]+ GiB free/],
+    ["more than the disk has", Math.ceil(bavail * bsize / 90), "exhausted", /disk has [\d.]+ GiB free/],
   ];
   for (const [what, size, code, reason] of table) {
     await t.step(what, async () => {
@@ -192,7 +192,7 @@ Deno.test("a full disk is reported, and the partial pull is removed", async () =
   );
   await assert.rejects(
     bench.store.ensure(big),
-    refusal("exhausted", /it takes 40.0 MiB, and the disk has [\d.]+ MiB free/),
+    refusal("exhausted", /it needs 40.0 MiB, and the node's disk has [\d.]+ MiB free/),
   );
   await bench.assertEmpty();
   // The disk is full during unpacking, because it has space for the blob but not also for the snapshot.
