@@ -20,7 +20,7 @@ import {
 } from "../../../tests/support/images.ts";
 import { randomBytes } from "../../../tests/support/random.ts";
 import { startRegistry, type TestRegistry } from "../../../tests/support/registry.ts";
-import { blobService, Fetchers } from "./blob_service.ts";
+import { blobService, type BlobServiceOptions, Fetchers } from "./blob_service.ts";
 import { MemberImages } from "./member_images.ts";
 import { SharedImages, type SharedImagesOptions } from "./shared_images.ts";
 
@@ -104,7 +104,7 @@ Deno.test("members share images", async (t) => {
       /no reachable node has/,
     );
   });
-  for (const [kind, { top, blobs }] of Object.entries(exportedIndexes())) {
+  for (const [kind, { top, blobs, collected }] of Object.entries(exportedIndexes())) {
     await t.step(`a loaded index ${kind} reaches other members and backups`, async () => {
       const [first, second, third] = nodes.map(({ bench }) => bench.store), { digest } = top;
       // Nothing listens there, so a pull that asks the registry fails.
@@ -114,6 +114,7 @@ Deno.test("members share images", async (t) => {
         "index.json": { bytes: indexOf([top]).bytes },
       });
       await first.load(ReadableStream.from([archive]), { name });
+      nodes[0].collected = collected?.digest;
       const saved = await Array.fromAsync(third.save(digest, { name, signal }));
       assert.deepEqual((await second.ensure(name, { digest })).config, (await first.ensure(name)).config);
       assert.equal((await third.load(ReadableStream.from(saved)))[0].digest, digest);
@@ -150,7 +151,7 @@ Deno.test("members share images", async (t) => {
 });
 
 /** Returns indexes as engines export them, each with the other blobs of its archive. They share no blob. */
-function exportedIndexes(): Record<string, { top: TestBlob; blobs: TestBlob[] }> {
+function exportedIndexes(): Record<string, { top: TestBlob; blobs: TestBlob[]; collected?: TestBlob }> {
   const [attested, attestation, nested, sparse, absent, hollow] = Array.from(
     { length: 6 },
     (_, i) => buildImage({ layers: [{ file: { content: `${i}` } }], config: { Cmd: [`/${i}`] } }),
@@ -166,6 +167,7 @@ function exportedIndexes(): Record<string, { top: TestBlob; blobs: TestBlob[] }>
     "with absent variants": {
       top: indexOf([entry(absent), entry(hollow), entry(sparse)]),
       blobs: [hollow.manifest, ...blobsOf(sparse)],
+      collected: absent.manifest,
     },
   };
 }
@@ -182,6 +184,8 @@ interface TestNode {
   peer: TestPeer;
   /** Number of the next calls to this node that fail. */
   busyCalls: number;
+  /** Digest of a blob that the node reports, but that containerd collects before another node reads it. */
+  collected?: string;
 }
 
 class TestCluster implements AsyncDisposable {
@@ -193,7 +197,13 @@ class TestCluster implements AsyncDisposable {
     const directory = new Map<string, Omit<PeerAddress, "nodeId">>();
     const nodes: TestNode[] = await Promise.all(ids.map(async (nodeId): Promise<TestNode> => {
       const bench = stack.use(await ImageBench.create());
-      const { blobs } = bench.store;
+      const blobs: BlobServiceOptions["blobs"] = {
+        open: (digest, options) => bench.store.blobs.open(digest, options),
+        present: async (digests, signal) => [
+          ...await bench.store.blobs.present(digests, signal),
+          ...digests.filter((digest) => digest === nodes[ids.indexOf(nodeId)].collected),
+        ],
+      };
       const fetchers = new Fetchers();
       const own: { peer?: TestPeer } = {};
       const network = {
