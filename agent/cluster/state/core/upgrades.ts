@@ -19,6 +19,8 @@ export const INHERITED_SETTINGS_LEVEL = 2;
 export const SCOPE_PURGE_LEVEL = 2;
 /** The feature level from which a node accepts `runs` in the checkpoint of a proof log. */
 export const CHECKPOINT_RUNS_LEVEL = 2;
+/** The feature level from which a node keeps the spare of any image that can fail over. */
+export const SPARE_IMAGES_LEVEL = 2;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

@@ -2,8 +2,8 @@
 // @generated from file hypercore/v1/offsite.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
+import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { VmSpawnRequest } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { BackupContext } from "./backup_pb.ts";
@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/offsite.proto.
  */
 export const file_hypercore_v1_offsite: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxInYKH0RlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIUCgxrZXB0X3ZvbHVtZXMYAyADKAkSFAoMa2VwdF9zZWNyZXRzGAQgAygJIiIKIERlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlc3BvbnNlIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3Qi/QEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMSMgoLdW5wcm90ZWN0ZWQYCiADKAsyHS5oeXBlcmNvcmUudjEuVW5wcm90ZWN0ZWRQYXRoIjQKD1VucHJvdGVjdGVkUGF0aBITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRwYXRoGAIgASgJIhgKFlNob3dSZWNvdmVyeUtleVJlcXVlc3QiLwoXU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USFAoMcmVjb3Zlcnlfa2V5GAEgASgJIhYKFEJhY2tVcE9mZnNpdGVSZXF1ZXN0InsKFUJhY2tVcE9mZnNpdGVSZXNwb25zZRINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgASgNEg4KBmltYWdlcxgDIAEoDRIyCgt1bnByb3RlY3RlZBgEIAMoCzIdLmh5cGVyY29yZS52MS5VbnByb3RlY3RlZFBhdGgiSAoVUmVzdG9yZU9mZnNpdGVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRINCgVhdF9tcxgCIAEoAxIQCghuZXdfbmFtZRgDIAEoCSJFChZSZXN0b3JlT2Zmc2l0ZVJlc3BvbnNlEg4KBnZvbHVtZRgBIAEoCRIMCgRub2RlGAIgASgJEg0KBWF0X21zGAMgASgDInoKDlJlY292ZXJSZXF1ZXN0EisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0Eg0KBWF0X21zGAIgASgDEhEKCXJlYWRfb25seRgDIAEoCBIZChFhbGxvd3Nfc2Vjb25kX3J1bhgEIAEoCCJYCgxSZWNvdmVyRXZlbnQSDgoEc3RlcBgBIAEoCUgAEi8KB291dGNvbWUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVjb3Zlck91dGNvbWVIAEIHCgVldmVudCLcAQoOUmVjb3Zlck91dGNvbWUSDQoFYXRfbXMYASABKAMSRAoNdm9sdW1lc19hdF9tcxgCIAMoCzItLmh5cGVyY29yZS52MS5SZWNvdmVyT3V0Y29tZS5Wb2x1bWVzQXRNc0VudHJ5Eg8KB3J1bm5pbmcYAyADKAkSDAoEdXJscxgEIAMoCRIQCgh3YXJuaW5ncxgFIAMoCRIQCghwcm9ibGVtcxgGIAMoCRoyChBWb2x1bWVzQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiVAoUVXBsb2FkVm9sdW1lc1JlcXVlc3QSDQoFbGFiZWwYASABKAkSFwoPcGVuZGluZ192b2x1bWVzGAIgAygJEhQKDGFjY2VwdHNfbGF0ZRgDIAEoCCKbAQoVVXBsb2FkVm9sdW1lc1Jlc3BvbnNlEioKB3ZvbHVtZXMYASADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRWb2x1bWUSLgoJd29ya2xvYWRzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNhdmVkV29ya2xvYWQSEAoIcHJvYmxlbXMYAyADKAkSFAoMbGF0ZV92b2x1bWVzGAQgAygJIrABCg9PZmZzaXRlU2V0dGluZ3MSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXJnZXQSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SEQoJc2V0X2F0X21zGAUgASgDEg0KBW93bmVyGAYgASgJEhUKDWZvcm1lcl9vd25lcnMYByADKAki4gIKD09mZnNpdGVQcm9ncmVzcxILCgN1cmwYASABKAkSFQoNYXR0ZW1wdF9hdF9tcxgCIAEoAxIQCghmYWlsdXJlcxgDIAEoDRIPCgdwcm9ibGVtGAQgASgJEhYKDmNvbXBsZXRlX2F0X21zGAUgASgDEhQKDHBydW5lZF9hdF9tcxgGIAEoAxINCgVsYWJlbBgHIAEoCRJFCg12b2x1bWVzX2F0X21zGAggAygLMi4uaHlwZXJjb3JlLnYxLk9mZnNpdGVQcm9ncmVzcy5Wb2x1bWVzQXRNc0VudHJ5EhUKDWJhY2t1cHNfYXRfbXMYCSADKAMSEQoJcmVhZF9wYXJ0GAogASgNEhIKCnJlYWRfYXRfbXMYCyABKAMSEgoKaXNfZGFtYWdlZBgMIAEoCBoyChBWb2x1bWVzQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEimgIKDFNhdmVkQ2x1c3RlchINCgVhdF9tcxgBIAEoAxIqCgdyZWNvcmRzGAIgAygLMhkuaHlwZXJjb3JlLnYxLlNhdmVkUmVjb3JkEioKB3ZvbHVtZXMYAyADKAsyGS5oeXBlcmNvcmUudjEuU2F2ZWRWb2x1bWUSKAoGaW1hZ2VzGAQgAygLMhguaHlwZXJjb3JlLnYxLlNhdmVkSW1hZ2USLgoJd29ya2xvYWRzGAUgAygLMhsuaHlwZXJjb3JlLnYxLlNhdmVkV29ya2xvYWQSFQoNZXZlcnlfc2Vjb25kcxgGIAEoDRIMCgRrZWVwGAcgASgNEhIKCmtlZXBfZGFpbHkYCCABKA0SEAoIcHJvYmxlbXMYCSADKAkiVAoLU2F2ZWRSZWNvcmQSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgMEhEKCWlzX3NlY3JldBgDIAEoCBIWCg5yZXZva2VkX3dyaXRlchgEIAEoCSL9AQoLU2F2ZWRWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIQCghzbmFwc2hvdBgDIAEoCRINCgVhdF9tcxgEIAEoAxIQCgh3b3JrbG9hZBgFIAEoCRIOCgZ0YXJnZXQYBiABKAkSDwoHaXNfdXNlZBgHIAEoCBISCgpnZW5lcmF0aW9uGAggASgNEg0KBWVwb2NoGAkgASgNEi8KCW1pcnJvcmluZxgKIAEoCzIcLmh5cGVyY29yZS52MS5TYXZlZE1pcnJvcmluZxIsCgdjb250ZXh0GAsgASgLMhsuaHlwZXJjb3JlLnYxLkJhY2t1cENvbnRleHQi2QEKDlNhdmVkTWlycm9yaW5nEg4KBndhbnRlZBgBIAEoDRIRCglyZXF1ZXN0ZWQYAiABKA0SEgoKc2l6ZV9ieXRlcxgDIAEoBBISCgptaW5fY29waWVzGAQgASgNEhUKDXJlcXVlc3RlZF9taW4YBSABKA0SEwoLbGltaXRfYnl0ZXMYBiABKAQSFgoJc25hcHNob3RzGAcgASgISACIAQESGQoMZGVmYXVsdHNfZm9yGAggASgNSAGIAQFCDAoKX3NuYXBzaG90c0IPCg1fZGVmYXVsdHNfZm9yIj0KClNhdmVkSW1hZ2USDgoGZGlnZXN0GAEgASgJEg0KBW5hbWVzGAIgAygJEhAKCHNuYXBzaG90GAMgASgJIlIKDVNhdmVkV29ya2xvYWQSCgoCaWQYASABKAkSNQoHcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0MsgECg5PZmZzaXRlU2VydmljZRJICgNTZXQSHy5oeXBlcmNvcmUudjEuU2V0T2Zmc2l0ZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2V0T2Zmc2l0ZVJlc3BvbnNlElEKBlJlbW92ZRIiLmh5cGVyY29yZS52MS5SZW1vdmVPZmZzaXRlUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVPZmZzaXRlUmVzcG9uc2USUQoGU3RhdHVzEiIuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRJWCgdTaG93S2V5EiQuaHlwZXJjb3JlLnYxLlNob3dSZWNvdmVyeUtleVJlcXVlc3QaJS5oeXBlcmNvcmUudjEuU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USUQoGQmFja1VwEiIuaHlwZXJjb3JlLnYxLkJhY2tVcE9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkJhY2tVcE9mZnNpdGVSZXNwb25zZRJUCgdSZXN0b3JlEiMuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZzaXRlUmVxdWVzdBokLmh5cGVyY29yZS52MS5SZXN0b3JlT2Zmc2l0ZVJlc3BvbnNlEkUKB1JlY292ZXISHC5oeXBlcmNvcmUudjEuUmVjb3ZlclJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUmVjb3ZlckV2ZW50MAEy9AIKEk9mZnNpdGVOb2RlU2VydmljZRJVCgpDb29yZGluYXRlEiIuaHlwZXJjb3JlLnYxLkJhY2tVcE9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkJhY2tVcE9mZnNpdGVSZXNwb25zZRJACgVTdGFnZRIYLmh5cGVyY29yZS52MS5Kb2ludE9yZGVyGhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0KAEwARJRCgZVcGxvYWQSIi5oeXBlcmNvcmUudjEuVXBsb2FkVm9sdW1lc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuVXBsb2FkVm9sdW1lc1Jlc3BvbnNlEnIKEURlbGV0ZUFwcGxpY2F0aW9uEi0uaHlwZXJjb3JlLnYxLkRlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlcXVlc3QaLi5oeXBlcmNvcmUudjEuRGVsZXRlT2Zmc2l0ZUFwcGxpY2F0aW9uUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_backup, file_hypercore_v1_joint]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvb2Zmc2l0ZS5wcm90bxIMaHlwZXJjb3JlLnYxInYKH0RlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEgoKdm9sdW1lX2lkcxgCIAMoCRIUCgxrZXB0X3ZvbHVtZXMYAyADKAkSFAoMa2VwdF9zZWNyZXRzGAQgAygJIiIKIERlbGV0ZU9mZnNpdGVBcHBsaWNhdGlvblJlc3BvbnNlIswBCg1PZmZzaXRlVGFyZ2V0EgsKA3VybBgBIAEoCRJBCgtjcmVkZW50aWFscxgCIAMoCzIsLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0LkNyZWRlbnRpYWxzRW50cnkSDwoHc3NoX2tleRgDIAEoCRIQCghob3N0X2tleRgEIAEoCRIUCgxyZWNvdmVyeV9rZXkYBSABKAkaMgoQQ3JlZGVudGlhbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqABChFTZXRPZmZzaXRlUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBIVCg1ldmVyeV9zZWNvbmRzGAIgASgNEgwKBGtlZXAYAyABKA0SFwoKa2VlcF9kYWlseRgEIAEoDUgAiAEBEhEKCXRha2Vfb3ZlchgFIAEoCEINCgtfa2VlcF9kYWlseSJjChJTZXRPZmZzaXRlUmVzcG9uc2USMwoGc3RhdHVzGAEgASgLMiMuaHlwZXJjb3JlLnYxLk9mZnNpdGVTdGF0dXNSZXNwb25zZRIYChBuZXdfcmVjb3Zlcnlfa2V5GAIgASgJIhYKFFJlbW92ZU9mZnNpdGVSZXF1ZXN0IicKFVJlbW92ZU9mZnNpdGVSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkiFgoUT2Zmc2l0ZVN0YXR1c1JlcXVlc3Qi/QEKFU9mZnNpdGVTdGF0dXNSZXNwb25zZRIOCgZ0YXJnZXQYASABKAkSFQoNZXZlcnlfc2Vjb25kcxgCIAEoDRIMCgRrZWVwGAMgASgNEhIKCmtlZXBfZGFpbHkYBCABKA0SFgoOY29tcGxldGVfYXRfbXMYBSABKAMSDwoHcHJvYmxlbRgGIAEoCRIPCgdpc19sYXRlGAcgASgIEhUKDWJhY2t1cHNfYXRfbXMYCCADKAMSFgoOdmVyaWZpZWRfYXRfbXMYCSABKAMSMgoLdW5wcm90ZWN0ZWQYCiADKAsyHS5oeXBlcmNvcmUudjEuVW5wcm90ZWN0ZWRQYXRoIjQKD1VucHJvdGVjdGVkUGF0aBITCgthcHBsaWNhdGlvbhgBIAEoCRIMCgRwYXRoGAIgASgJIhgKFlNob3dSZWNvdmVyeUtleVJlcXVlc3QiLwoXU2hvd1JlY292ZXJ5S2V5UmVzcG9uc2USFAoMcmVjb3Zlcnlfa2V5GAEgASgJIhYKFEJhY2tVcE9mZnNpdGVSZXF1ZXN0InsKFUJhY2tVcE9mZnNpdGVSZXNwb25zZRINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgASgNEg4KBmltYWdlcxgDIAEoDRIyCgt1bnByb3RlY3RlZBgEIAMoCzIdLmh5cGVyY29yZS52MS5VbnByb3RlY3RlZFBhdGgiSAoVUmVzdG9yZU9mZnNpdGVSZXF1ZXN0Eg4KBnZvbHVtZRgBIAEoCRINCgVhdF9tcxgCIAEoAxIQCghuZXdfbmFtZRgDIAEoCSJFChZSZXN0b3JlT2Zmc2l0ZVJlc3BvbnNlEg4KBnZvbHVtZRgBIAEoCRIMCgRub2RlGAIgASgJEg0KBWF0X21zGAMgASgDIq8BCg5SZWNvdmVyUmVxdWVzdBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVRhcmdldBINCgVhdF9tcxgCIAEoAxIRCglyZWFkX29ubHkYAyABKAgSGQoRYWxsb3dzX3NlY29uZF9ydW4YBCABKAgSMwoObWlzc2luZ19pbWFnZXMYBSABKA4yGy5oeXBlcmNvcmUudjEuSW1hZ2VEZWNpc2lvbiJwCgxNaXNzaW5nSW1hZ2USEAoId29ya2xvYWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJEg4KBmRpZ2VzdBgDIAEoCRIWCg5jdXJyZW50X2RpZ2VzdBgEIAEoCRITCgtpc19yZXBsYWNlZBgFIAEoCCJYCgxSZWNvdmVyRXZlbnQSDgoEc3RlcBgBIAEoCUgAEi8KB291dGNvbWUYAiABKAsyHC5oeXBlcmNvcmUudjEuUmVjb3Zlck91dGNvbWVIAEIHCgVldmVudCKoAgoOUmVjb3Zlck91dGNvbWUSDQoFYXRfbXMYASABKAMSRAoNdm9sdW1lc19hdF9tcxgCIAMoCzItLmh5cGVyY29yZS52MS5SZWNvdmVyT3V0Y29tZS5Wb2x1bWVzQXRNc0VudHJ5Eg8KB3J1bm5pbmcYAyADKAkSDAoEdXJscxgEIAMoCRIQCgh3YXJuaW5ncxgFIAMoCRIQCghwcm9ibGVtcxgGIAMoCRIyCg5taXNzaW5nX2ltYWdlcxgHIAMoCzIaLmh5cGVyY29yZS52MS5NaXNzaW5nSW1hZ2USFgoObmVlZHNfZGVjaXNpb24YCCABKAgaMgoQVm9sdW1lc0F0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIlQKFFVwbG9hZFZvbHVtZXNSZXF1ZXN0Eg0KBWxhYmVsGAEgASgJEhcKD3BlbmRpbmdfdm9sdW1lcxgCIAMoCRIUCgxhY2NlcHRzX2xhdGUYAyABKAgimwEKFVVwbG9hZFZvbHVtZXNSZXNwb25zZRIqCgd2b2x1bWVzGAEgAygLMhkuaHlwZXJjb3JlLnYxLlNhdmVkVm9sdW1lEi4KCXdvcmtsb2FkcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TYXZlZFdvcmtsb2FkEhAKCHByb2JsZW1zGAMgAygJEhQKDGxhdGVfdm9sdW1lcxgEIAMoCSKwAQoPT2Zmc2l0ZVNldHRpbmdzEisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5PZmZzaXRlVGFyZ2V0EhUKDWV2ZXJ5X3NlY29uZHMYAiABKA0SDAoEa2VlcBgDIAEoDRISCgprZWVwX2RhaWx5GAQgASgNEhEKCXNldF9hdF9tcxgFIAEoAxINCgVvd25lchgGIAEoCRIVCg1mb3JtZXJfb3duZXJzGAcgAygJIuICCg9PZmZzaXRlUHJvZ3Jlc3MSCwoDdXJsGAEgASgJEhUKDWF0dGVtcHRfYXRfbXMYAiABKAMSEAoIZmFpbHVyZXMYAyABKA0SDwoHcHJvYmxlbRgEIAEoCRIWCg5jb21wbGV0ZV9hdF9tcxgFIAEoAxIUCgxwcnVuZWRfYXRfbXMYBiABKAMSDQoFbGFiZWwYByABKAkSRQoNdm9sdW1lc19hdF9tcxgIIAMoCzIuLmh5cGVyY29yZS52MS5PZmZzaXRlUHJvZ3Jlc3MuVm9sdW1lc0F0TXNFbnRyeRIVCg1iYWNrdXBzX2F0X21zGAkgAygDEhEKCXJlYWRfcGFydBgKIAEoDRISCgpyZWFkX2F0X21zGAsgASgDEhIKCmlzX2RhbWFnZWQYDCABKAgaMgoQVm9sdW1lc0F0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIpoCCgxTYXZlZENsdXN0ZXISDQoFYXRfbXMYASABKAMSKgoHcmVjb3JkcxgCIAMoCzIZLmh5cGVyY29yZS52MS5TYXZlZFJlY29yZBIqCgd2b2x1bWVzGAMgAygLMhkuaHlwZXJjb3JlLnYxLlNhdmVkVm9sdW1lEigKBmltYWdlcxgEIAMoCzIYLmh5cGVyY29yZS52MS5TYXZlZEltYWdlEi4KCXdvcmtsb2FkcxgFIAMoCzIbLmh5cGVyY29yZS52MS5TYXZlZFdvcmtsb2FkEhUKDWV2ZXJ5X3NlY29uZHMYBiABKA0SDAoEa2VlcBgHIAEoDRISCgprZWVwX2RhaWx5GAggASgNEhAKCHByb2JsZW1zGAkgAygJIlQKC1NhdmVkUmVjb3JkEgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDBIRCglpc19zZWNyZXQYAyABKAgSFgoOcmV2b2tlZF93cml0ZXIYBCABKAki/QEKC1NhdmVkVm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSEAoIc25hcHNob3QYAyABKAkSDQoFYXRfbXMYBCABKAMSEAoId29ya2xvYWQYBSABKAkSDgoGdGFyZ2V0GAYgASgJEg8KB2lzX3VzZWQYByABKAgSEgoKZ2VuZXJhdGlvbhgIIAEoDRINCgVlcG9jaBgJIAEoDRIvCgltaXJyb3JpbmcYCiABKAsyHC5oeXBlcmNvcmUudjEuU2F2ZWRNaXJyb3JpbmcSLAoHY29udGV4dBgLIAEoCzIbLmh5cGVyY29yZS52MS5CYWNrdXBDb250ZXh0ItkBCg5TYXZlZE1pcnJvcmluZxIOCgZ3YW50ZWQYASABKA0SEQoJcmVxdWVzdGVkGAIgASgNEhIKCnNpemVfYnl0ZXMYAyABKAQSEgoKbWluX2NvcGllcxgEIAEoDRIVCg1yZXF1ZXN0ZWRfbWluGAUgASgNEhMKC2xpbWl0X2J5dGVzGAYgASgEEhYKCXNuYXBzaG90cxgHIAEoCEgAiAEBEhkKDGRlZmF1bHRzX2ZvchgIIAEoDUgBiAEBQgwKCl9zbmFwc2hvdHNCDwoNX2RlZmF1bHRzX2ZvciI9CgpTYXZlZEltYWdlEg4KBmRpZ2VzdBgBIAEoCRINCgVuYW1lcxgCIAMoCRIQCghzbmFwc2hvdBgDIAEoCSJSCg1TYXZlZFdvcmtsb2FkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCpcCg1JbWFnZURlY2lzaW9uEhYKEklNQUdFX0RFQ0lTSU9OX0FTSxAAEhoKFklNQUdFX0RFQ0lTSU9OX0NVUlJFTlQQARIXChNJTUFHRV9ERUNJU0lPTl9LRUVQEAIyyAQKDk9mZnNpdGVTZXJ2aWNlEkgKA1NldBIfLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVxdWVzdBogLmh5cGVyY29yZS52MS5TZXRPZmZzaXRlUmVzcG9uc2USUQoGUmVtb3ZlEiIuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZU9mZnNpdGVSZXNwb25zZRJRCgZTdGF0dXMSIi5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuT2Zmc2l0ZVN0YXR1c1Jlc3BvbnNlElYKB1Nob3dLZXkSJC5oeXBlcmNvcmUudjEuU2hvd1JlY292ZXJ5S2V5UmVxdWVzdBolLmh5cGVyY29yZS52MS5TaG93UmVjb3ZlcnlLZXlSZXNwb25zZRJRCgZCYWNrVXASIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlElQKB1Jlc3RvcmUSIy5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZnNpdGVSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZzaXRlUmVzcG9uc2USRQoHUmVjb3ZlchIcLmh5cGVyY29yZS52MS5SZWNvdmVyUmVxdWVzdBoaLmh5cGVyY29yZS52MS5SZWNvdmVyRXZlbnQwATL0AgoST2Zmc2l0ZU5vZGVTZXJ2aWNlElUKCkNvb3JkaW5hdGUSIi5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQmFja1VwT2Zmc2l0ZVJlc3BvbnNlEkAKBVN0YWdlEhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElEKBlVwbG9hZBIiLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVxdWVzdBojLmh5cGVyY29yZS52MS5VcGxvYWRWb2x1bWVzUmVzcG9uc2UScgoRRGVsZXRlQXBwbGljYXRpb24SLS5oeXBlcmNvcmUudjEuRGVsZXRlT2Zmc2l0ZUFwcGxpY2F0aW9uUmVxdWVzdBouLmh5cGVyY29yZS52MS5EZWxldGVPZmZzaXRlQXBwbGljYXRpb25SZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_backup, file_hypercore_v1_joint]);
 
 /**
  * @generated from message hypercore.v1.DeleteOffsiteApplicationRequest
@@ -501,6 +501,13 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
    * @generated from field: bool allows_second_run = 4;
    */
   allowsSecondRun: boolean;
+
+  /**
+   * What to do if a registry no longer has an image of the backup, but has another image under its tag.
+   *
+   * @generated from field: hypercore.v1.ImageDecision missing_images = 5;
+   */
+  missingImages: ImageDecision;
 };
 
 /**
@@ -509,6 +516,53 @@ export type RecoverRequest = Message<"hypercore.v1.RecoverRequest"> & {
  */
 export const RecoverRequestSchema: GenMessage<RecoverRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 16);
+
+/**
+ * An image of a backup that neither a node nor its registry has.
+ *
+ * @generated from message hypercore.v1.MissingImage
+ */
+export type MissingImage = Message<"hypercore.v1.MissingImage"> & {
+  /**
+   * "APPLICATION/SERVICE", or the name or id of a standalone workload.
+   *
+   * @generated from field: string workload = 1;
+   */
+  workload: string;
+
+  /**
+   * @generated from field: string image_ref = 2;
+   */
+  imageRef: string;
+
+  /**
+   * Digest of the image in the backup.
+   *
+   * @generated from field: string digest = 3;
+   */
+  digest: string;
+
+  /**
+   * Digest that the tag has now. Empty if the tag is gone too, or if image_ref includes a digest.
+   *
+   * @generated from field: string current_digest = 4;
+   */
+  currentDigest: string;
+
+  /**
+   * Whether the workload was recovered with current_digest.
+   *
+   * @generated from field: bool is_replaced = 5;
+   */
+  isReplaced: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.MissingImage.
+ * Use `create(MissingImageSchema)` to create a new message.
+ */
+export const MissingImageSchema: GenMessage<MissingImage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_offsite, 17);
 
 /**
  * @generated from message hypercore.v1.RecoverEvent
@@ -539,7 +593,7 @@ export type RecoverEvent = Message<"hypercore.v1.RecoverEvent"> & {
  * Use `create(RecoverEventSchema)` to create a new message.
  */
 export const RecoverEventSchema: GenMessage<RecoverEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 17);
+  messageDesc(file_hypercore_v1_offsite, 18);
 
 /**
  * @generated from message hypercore.v1.RecoverOutcome
@@ -582,6 +636,19 @@ export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
    * @generated from field: repeated string problems = 6;
    */
   problems: string[];
+
+  /**
+   * @generated from field: repeated hypercore.v1.MissingImage missing_images = 7;
+   */
+  missingImages: MissingImage[];
+
+  /**
+   * Whether the recovery is unfinished, because the client must decide about missing_images. The other
+   * applications are starting, and offsite backups are still off. Call Recover again with the decision.
+   *
+   * @generated from field: bool needs_decision = 8;
+   */
+  needsDecision: boolean;
 };
 
 /**
@@ -589,7 +656,7 @@ export type RecoverOutcome = Message<"hypercore.v1.RecoverOutcome"> & {
  * Use `create(RecoverOutcomeSchema)` to create a new message.
  */
 export const RecoverOutcomeSchema: GenMessage<RecoverOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 18);
+  messageDesc(file_hypercore_v1_offsite, 19);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesRequest
@@ -625,7 +692,7 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
  * Use `create(UploadVolumesRequestSchema)` to create a new message.
  */
 export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 19);
+  messageDesc(file_hypercore_v1_offsite, 20);
 
 /**
  * @generated from message hypercore.v1.UploadVolumesResponse
@@ -666,7 +733,7 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
  * Use `create(UploadVolumesResponseSchema)` to create a new message.
  */
 export const UploadVolumesResponseSchema: GenMessage<UploadVolumesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 20);
+  messageDesc(file_hypercore_v1_offsite, 21);
 
 /**
  * The target, schedule and retention of the cluster's offsite backups. Stored in the encrypted record
@@ -722,7 +789,7 @@ export type OffsiteSettings = Message<"hypercore.v1.OffsiteSettings"> & {
  * Use `create(OffsiteSettingsSchema)` to create a new message.
  */
 export const OffsiteSettingsSchema: GenMessage<OffsiteSettings> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 21);
+  messageDesc(file_hypercore_v1_offsite, 22);
 
 /**
  * Progress of the offsite backups. Stored in the record offsite/progress after each backup attempt.
@@ -811,7 +878,7 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
  * Use `create(OffsiteProgressSchema)` to create a new message.
  */
 export const OffsiteProgressSchema: GenMessage<OffsiteProgress> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 22);
+  messageDesc(file_hypercore_v1_offsite, 23);
 
 /**
  * The manifest of an offsite backup. Stored as JSON in the file cluster.json of the snapshot with the tag
@@ -875,7 +942,7 @@ export type SavedCluster = Message<"hypercore.v1.SavedCluster"> & {
  * Use `create(SavedClusterSchema)` to create a new message.
  */
 export const SavedClusterSchema: GenMessage<SavedCluster> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 23);
+  messageDesc(file_hypercore_v1_offsite, 24);
 
 /**
  * @generated from message hypercore.v1.SavedRecord
@@ -911,7 +978,7 @@ export type SavedRecord = Message<"hypercore.v1.SavedRecord"> & {
  * Use `create(SavedRecordSchema)` to create a new message.
  */
 export const SavedRecordSchema: GenMessage<SavedRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 24);
+  messageDesc(file_hypercore_v1_offsite, 25);
 
 /**
  * @generated from message hypercore.v1.SavedVolume
@@ -992,7 +1059,7 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
  * Use `create(SavedVolumeSchema)` to create a new message.
  */
 export const SavedVolumeSchema: GenMessage<SavedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 25);
+  messageDesc(file_hypercore_v1_offsite, 26);
 
 /**
  * The mirror settings of a volume.
@@ -1059,7 +1126,7 @@ export type SavedMirroring = Message<"hypercore.v1.SavedMirroring"> & {
  * Use `create(SavedMirroringSchema)` to create a new message.
  */
 export const SavedMirroringSchema: GenMessage<SavedMirroring> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 26);
+  messageDesc(file_hypercore_v1_offsite, 27);
 
 /**
  * An image that was loaded from an archive.
@@ -1092,7 +1159,7 @@ export type SavedImage = Message<"hypercore.v1.SavedImage"> & {
  * Use `create(SavedImageSchema)` to create a new message.
  */
 export const SavedImageSchema: GenMessage<SavedImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 27);
+  messageDesc(file_hypercore_v1_offsite, 28);
 
 /**
  * A workload that belongs to no application or schedule.
@@ -1116,7 +1183,39 @@ export type SavedWorkload = Message<"hypercore.v1.SavedWorkload"> & {
  * Use `create(SavedWorkloadSchema)` to create a new message.
  */
 export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_offsite, 28);
+  messageDesc(file_hypercore_v1_offsite, 29);
+
+/**
+ * @generated from enum hypercore.v1.ImageDecision
+ */
+export enum ImageDecision {
+  /**
+   * Leaves out the applications and workloads with such an image, and sets needs_decision in the outcome.
+   *
+   * @generated from enum value: IMAGE_DECISION_ASK = 0;
+   */
+  ASK = 0,
+
+  /**
+   * Starts them with the tag's current image, which may migrate their data.
+   *
+   * @generated from enum value: IMAGE_DECISION_CURRENT = 1;
+   */
+  CURRENT = 1,
+
+  /**
+   * Keeps the digests of the backup, so they fail to start.
+   *
+   * @generated from enum value: IMAGE_DECISION_KEEP = 2;
+   */
+  KEEP = 2,
+}
+
+/**
+ * Describes the enum hypercore.v1.ImageDecision.
+ */
+export const ImageDecisionSchema: GenEnum<ImageDecision> = /*@__PURE__*/
+  enumDesc(file_hypercore_v1_offsite, 0);
 
 /**
  * Offsite backups: backups of the whole cluster to an external restic repository, called the target. For
