@@ -20,7 +20,6 @@ export function systemGroups(files: readonly string[]): string[][] {
   };
   return divide(files.toReversed(), [
     [/\/(site\/story|trust_cluster|microvm)_e2e/, 1],
-    [/^tests\/sim\//, 1],
     [/^tests\/interop\//, 3],
     [/^tests\/cluster\//, 5],
     [sharesAgent, 4],

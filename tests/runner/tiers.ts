@@ -10,9 +10,6 @@ export type Tier = "unit" | "story" | "system" | "long";
 /** Three agents, a Compose application, and a node's death. */
 export const STORY = "tests/e2e/storage/failover_e2e_test.ts";
 
-/** Simulations that are part of the gate, but take too much CPU time for `make test`. */
-const MORE_SEEDS = "tests/sim/nodes/more_seeds_test.ts";
-
 /** Tests beside the code that are no unit tests, without their suffix. */
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
@@ -48,7 +45,7 @@ export function tierOf(file: string): Tier | undefined {
   if (file.startsWith("tests/machine/")) return "long";
   if (!file.endsWith("_test.ts")) return undefined;
   if (file.startsWith("tests/long/")) return "long";
-  const isSystem = file === MORE_SEEDS || /_e2e_test\.ts$|^tests\/(cluster|interop)\//.test(file) ||
+  const isSystem = /_e2e_test\.ts$|^tests\/(cluster|interop)\//.test(file) ||
     WITH_REAL_PARTS.some((each) => each.test(file));
   return isSystem ? "system" : "unit";
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { survive } from "./simulate.ts";
+import { survive } from "../../sim/nodes/simulate.ts";
 
 Deno.test("a seed of real nodes repeats its timeline to the millisecond", async () => {
   const run = () => survive(2, ["the holder of much data dies", "a storm"]);
