@@ -23,7 +23,7 @@ import { decodeRecord } from "./container/record.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
 import type { LogLimits } from "./io/log_window.ts";
 import { ContainerIo } from "./io/mod.ts";
-import { requireLogWriter } from "./io/stdio.ts";
+import { requireLogWriter } from "./io/output/log_writer.ts";
 import { allDone } from "./lib/async.ts";
 import type { Log } from "./lib/log.ts";
 import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
@@ -131,13 +131,14 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   const { dataDir, stateDir, containerdNamespace, vm = DEFAULT_VM_SETTINGS, log } = options;
   await using stack = new AsyncDisposableStack();
   const directories = searchPath(options.path ?? Deno.env.get("PATH"));
+  const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const supervisor = stack.use(
     new ContainerdSupervisor({
       socket: options.containerdSocket,
       namespace: containerdNamespace,
       dataDir,
       stateDir,
-      cgroup: options.isService ? shimCgroup(containerdNamespace) : undefined,
+      cgroup,
       path: directories.join(":"),
       log,
     }),
@@ -180,6 +181,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       endedLogDir: `${dataDir}/ended-logs`,
       linkDir: `${dataDir}/named-logs`,
       stateDir: `${stateDir}/io`,
+      cgroup,
       limits: options.logLimits,
       resolveUser: (id, user, userSignal) =>
         resolveContainerUser(client, id, {

@@ -5,7 +5,8 @@ import { exists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { FifoReader, FifoWriter, makeFifo } from "./fifo.ts";
 import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
-import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
+import { WholeLines } from "./output/whole_lines.ts";
+import { type OutputChunk, PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import type { StdioOptions, TaskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
 
@@ -136,6 +137,7 @@ const ATTACH_MS = 30_000;
  */
 class ClientSession extends PipedProcess {
   readonly #log: Log;
+  readonly #lines = new WholeLines();
   #file: Deno.FsFile | undefined;
   #hasClient = false;
   readonly #timer: ReturnType<typeof setTimeout>;
@@ -146,7 +148,8 @@ class ClientSession extends PipedProcess {
     this.#log = log;
     this.#file = Deno.openSync(logPath, { append: true });
     this.#timer = setTimeout(() => this[Symbol.asyncDispose](), ATTACH_MS);
-    const end = () => {
+    const end = async () => {
+      await this.#append(this.#lines.end());
       this.#file?.close();
       this.#file = undefined;
     };
@@ -182,7 +185,11 @@ class ClientSession extends PipedProcess {
     }
   }
 
-  protected override async record(data: Uint8Array): Promise<void> {
+  protected override record({ stream, data }: OutputChunk): Promise<void> {
+    return this.#append(this.tty ? data : this.#lines.push(stream, data));
+  }
+
+  async #append(data: Uint8Array): Promise<void> {
     try {
       for (let rest = data; rest.length > 0 && this.#file !== undefined;) {
         rest = rest.subarray(await this.#file.write(rest));

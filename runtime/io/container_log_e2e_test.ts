@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { until as eventually } from "../../tests/support/until.ts";
 import { finish, IoBench, isError, text, until } from "./testing.ts";
 
 Deno.test("200,000 lines are logged exactly once despite trims and a containerd crash", async () => {
@@ -109,10 +110,10 @@ Deno.test("a full disk drops log lines, but blocks no container", async () => {
   };
   const script =
     "head -c 900000 /dev/zero | tr '\\0' x; echo; touch /tmp/through; until test -e /tmp/go; do sleep 0.05; done; echo back; sleep 1000";
-  for (const tty of [false, true]) {
+  for (const streams of [{}, { tty: true }, { stdin: true }]) {
     await mount("-t", "tmpfs", "-o", "size=512k", "tmpfs");
     try {
-      const id = await bench.run({ args: ["sh", "-c", script], tty });
+      const id = await bench.run({ args: ["sh", "-c", script], ...streams });
       const through = { args: ["sh", "-c", "until test -e /tmp/through; do sleep 0.1; done"] };
       assert.equal((await finish(await bench.io.exec(id, through))).exitCode, 0);
       await mount("-o", "remount,size=4m");
@@ -126,15 +127,30 @@ Deno.test("a full disk drops log lines, but blocks no container", async () => {
   }
 });
 
-Deno.test("a log written by the shim can be followed", async () => {
+Deno.test("standard error tears no line of standard output, and the last line needs no end", async () => {
   await using bench = await IoBench.start();
-  const id = await bench.run({ args: ["sh", "-c", "seq 1 3; exit 2"], plainFile: true });
-  assert.equal((await bench.client.tasks.wait({ containerId: id })).exitStatus, 2);
-  const follower = bench.io.logs(id, { follow: true });
-  let seen = "";
-  while (!seen.endsWith("3\n")) seen += new TextDecoder().decode((await follower.next()).value?.data);
-  assert.equal(seen, "1\n2\n3\n");
-  await follower.return(undefined);
+  const script = "echo -n 'first '; echo warning >&2; until test -e /tmp/go; do sleep 0.05; done; " +
+    "echo half; echo -n last";
+  for (const stdin of [false, true]) {
+    const id = await bench.run({ args: ["sh", "-c", script], stdin });
+    const logged = (end: string) =>
+      eventually(end, async () => (await text(bench.io.logs(id))).endsWith(end));
+    await logged("warning\n");
+    await finish(await bench.io.exec(id, { args: ["touch", "/tmp/go"] }));
+    await logged("last");
+    assert.equal(await text(bench.io.logs(id)), "warning\nfirst half\nlast");
+  }
+});
+
+Deno.test("an attached client sees a prompt, and stdin survives the agent", async () => {
+  await using bench = await IoBench.start();
+  const script = 'while read name; do echo -n "hello $name> "; done';
+  const id = await bench.run({ args: ["sh", "-c", script], stdin: true });
+  await bench.io[Symbol.asyncDispose]();
+  await bench.replaceIo([id]);
+  await using session = await bench.io.attach(id, { stdin: true });
+  await session.write(new TextEncoder().encode("you\n"));
+  assert.equal(await until(session.output[Symbol.asyncIterator](), /> $/), "hello you> ");
 });
 
 Deno.test("a container that discards its output leaves an empty log", async () => {

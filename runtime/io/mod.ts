@@ -1,6 +1,6 @@
 /**
  * The standard streams of containers: logs (`log_file.ts`, `log_reader.ts`), exec (`execs.ts`) and attach (`attach_session.ts`).
- * The shims write the logs, so output depends neither on the agent nor on containerd.
+ * Separate processes write the logs (`output/`), so output depends neither on the agent nor on containerd.
  * {@linkcode ContainerIo} offers all of this to the engine.
  */
 
@@ -30,9 +30,10 @@ import { LogLinks } from "./log_links.ts";
 import { LOG_OWNER_LABEL, type LogOwner, NO_OWNER, parseLogOwner } from "./log_owner.ts";
 import { readDatedLog } from "./log_reader.ts";
 import type { LogLimits } from "./log_window.ts";
+import { endWriter, showPrompts, startWriter, writerOfShim } from "./output/log_writer.ts";
 import type { ContainerUser } from "./process_spec.ts";
 import { LogRotator, type RotationStats } from "./rotator.ts";
-import { type StdioOptions, type TaskStdio, taskStdio } from "./stdio.ts";
+import type { StdioOptions, TaskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
 
 /** Number of logs that a starting agent opens at the same time. */
@@ -57,6 +58,8 @@ export interface ContainerIoOptions {
   linkDir?: string;
   /** Absolute path of the directory for FIFOs, which are ephemeral. */
   stateDir: string;
+  /** Top-level cgroup for the log writers that the agent starts. Defaults to this process's cgroup. */
+  cgroup?: string;
   limits: LogLimits;
   /** Resolves `user[:group]` in a container to numeric ids, like `resolveContainerUser`. Throws RuntimeError. */
   resolveUser: (containerId: string, user: string, signal?: AbortSignal) => Promise<ContainerUser>;
@@ -155,7 +158,12 @@ export class ContainerIo implements AsyncDisposable {
     const stdinPath = this.#stdinPath(id);
     await removeIfThere(stdinPath);
     if (options.stdin) makeFifo(stdinPath);
-    return taskStdio({ log: this.#outputPath(id), stdin: stdinPath }, options);
+    const directory = `${this.#outputRoot}/${id}`;
+    await endWriter(directory);
+    const outputs = options.stdin && !options.tty
+      ? await startWriter(this.#outputPath(id), { directory, cgroup: this.#options.cgroup })
+      : writerOfShim(this.#outputPath(id), options);
+    return { ...outputs, stdin: options.stdin ? stdinPath : "", terminal: options.tty };
   }
 
   /**
@@ -278,6 +286,8 @@ export class ContainerIo implements AsyncDisposable {
       throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin was not kept open`);
     }
     const task = new TaskProcess(this.#options.client, id, this);
+    using stack = new DisposableStack();
+    stack.use(await showPrompts(logFile.path));
     const logEnd = logFile.size();
     if (process.terminal && options.window) await task.resize(options.window);
     const stdin = options.stdin ? this.#openStdin(id, process.stdin) : undefined;
@@ -292,6 +302,8 @@ export class ContainerIo implements AsyncDisposable {
       signal: options.signal,
       onGap: this.#reportGap(id),
     });
+    const prompts = stack.move();
+    void session.drained.then(() => prompts.dispose());
     return this.attached.add(id, session);
   }
 
@@ -304,6 +316,7 @@ export class ContainerIo implements AsyncDisposable {
     options: { keepLog?: boolean | "unless-empty"; labels?: Labels } = {},
   ): Promise<void> {
     const path = this.logPath(id);
+    await endWriter(`${this.#outputRoot}/${id}`);
     const file = this.#files.get(id) ?? new LogFile(path, { limits: this.#options.limits });
     const end = options.keepLog ? await file.mark().catch(() => undefined) : undefined; // Find the end of the log. If the log cannot be read, there is nothing to keep.
     if (end !== undefined && (options.keepLog === true || end.offset > 0)) {
@@ -336,6 +349,7 @@ export class ContainerIo implements AsyncDisposable {
       await removeIfThere(`${this.#options.logDir}/${name}`);
       if (name.endsWith(LOG_SUFFIX)) logs++;
     }
+    for (const id of namesIn(this.#outputRoot)) if (!isLive(id)) await endWriter(`${this.#outputRoot}/${id}`);
     for (const root of [this.#stdinRoot, this.#execRoot, this.#pipeRoot]) {
       for (const id of namesIn(root)) {
         if (!isLive(id) && !this.#execs?.has(id)) await removeIfThere(`${root}/${id}`);
@@ -372,6 +386,10 @@ export class ContainerIo implements AsyncDisposable {
 
   get #stdinRoot(): string {
     return `${this.#options.stateDir}/stdin`;
+  }
+
+  get #outputRoot(): string {
+    return `${this.#options.stateDir}/output`;
   }
 
   get #execRoot(): string {

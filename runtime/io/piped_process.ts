@@ -58,7 +58,7 @@ export abstract class PipedProcess implements ProcessSession {
   abstract [Symbol.asyncDispose](): Promise<void>;
 
   /** Called with each chunk of output before the consumer of {@linkcode output} receives it. */
-  protected record(_data: Uint8Array): Promise<void> {
+  protected record(_chunk: OutputChunk): Promise<void> {
     return Promise.resolve();
   }
 
@@ -114,7 +114,7 @@ export abstract class PipedProcess implements ProcessSession {
       this.#activity++;
       this.#recording++;
       try {
-        await this.record(data);
+        await this.record({ stream, data });
       } finally {
         this.#recording--;
         this.#activity++;

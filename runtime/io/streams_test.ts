@@ -9,7 +9,6 @@ import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./piped_process.ts";
 import { execProcessSpec, MAX_EXEC_BYTES } from "./process_spec.ts";
 import { LogRotator } from "./rotator.ts";
-import { taskStdio } from "./stdio.ts";
 
 /** A FIFO in a separate directory. */
 class TestFifo implements AsyncDisposable {
@@ -204,41 +203,6 @@ Deno.test("the errors of crun 1.8 and 1.21 about a command have the same exit co
     assert(isCommandError(said) && error instanceof ExecStartError, text);
     assert.equal(error.exitCode, exitCode, text);
   }
-});
-
-Deno.test("stdio accepts unusual paths and rejects relative ones", async () => {
-  const both = { tty: false, stdin: true };
-  const plain = taskStdio({ log: "/var/a b/x?.log", stdin: "/run/i" }, both);
-  assert.deepEqual(
-    taskStdio({ log: "/var/a b/x?.log", stdin: "/run/i" }, { tty: false, stdin: false, plainFile: true }),
-    { ...plain, stdin: "" },
-  );
-  assert.deepEqual(plain, {
-    stdin: "/run/i",
-    stdout: "file:///var/a%20b/x%3F.log",
-    stderr: "file:///var/a%20b/x%3F.log",
-    terminal: false,
-  });
-  const directory = await Deno.makeTempDir({ prefix: "hypercore it's $(a) " });
-  try {
-    for (const tty of [false, true]) {
-      const { stdout, stderr } = taskStdio({ log: `${directory}/${tty}`, stdin: "" }, { tty, stdin: false });
-      assert.equal(stderr, tty ? "" : stdout);
-      const url = new URL(stdout);
-      assert.deepEqual([...url.searchParams.keys()], ["-c"]);
-      // The output arrives only after the shim's SIGTERM.
-      const shim = 'mkfifo "$0"; exec "$@" 3< <(read <"$0"; kill $$; echo out) 4< <(echo err) 5>"$0"';
-      const child = new Deno.Command("bash", {
-        args: ["-c", shim, `${directory}/ready-${tty}`, url.pathname, "-c", url.searchParams.get("-c")!],
-      });
-      assert.equal((await child.output()).code, 0);
-      const lines = (await Deno.readTextFile(`${directory}/${tty}`)).trim().split("\n").sort();
-      assert.deepEqual(lines, tty ? ["out"] : ["err", "out"]);
-    }
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-  assert.throws(() => taskStdio({ log: "x", stdin: "" }, both), isError("invalid"));
 });
 
 Deno.test("a log that cannot be trimmed is reported once and does not block others", async () => {

@@ -28,7 +28,6 @@ export interface TestContainerOptions {
   args: string[];
   tty?: boolean;
   stdin?: boolean;
-  plainFile?: boolean;
   discardsOutput?: boolean;
 }
 
@@ -94,8 +93,8 @@ export class IoBench implements AsyncDisposable {
 
   /** Creates and starts the container's task. */
   async startTask(id: string, options: TestContainerOptions): Promise<void> {
-    const { tty = false, stdin = false, plainFile, discardsOutput } = options;
-    const stdio = await this.io.prepare(id, { tty, stdin, plainFile, discardsOutput });
+    const { tty = false, stdin = false, discardsOutput } = options;
+    const stdio = await this.io.prepare(id, { tty, stdin, discardsOutput });
     const { mounts } = await this.client.snapshots.mounts({ snapshotter: "overlayfs", key: id });
     await this.client.tasks.create({
       containerId: id,
