@@ -1257,6 +1257,8 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.LogService.Search": "Returns the newest stored lines that contain a text, one page at a time. Each node searches its own logs.\nFails with `not_found` for an unknown name.",
   "hypercore.v1.NodeLogService": "Lists and searches the logs on one node. Only for other nodes, which read the logs with WorkloadService.StreamLogs.",
   "hypercore.v1.ReadLogsRequest.names": "Whose logs to read. Each name is APP, APP/SERVICE, APP/SERVICE.N, or the id or name of a workload.",
+  "hypercore.v1.ReadLogsRequest.follow": "Whether to continue with new lines, until all named workloads and replicas have ended or are removed.",
+  "hypercore.v1.ReadLogsRequest.awaits_updates": "Whether to keep following services whose replicas have all ended, because an update may start new ones.",
   "hypercore.v1.ReadLogsRequest.tail": "Number of last lines of each replica or workload, counted across its containers; absent for all lines.",
   "hypercore.v1.ReadLogsRequest.since_ms": "Only lines written in this period, milliseconds since the epoch.",
   "hypercore.v1.ReadLogsRequest.resume": "Set to resume following the logs after the stream has broken, without repeating lines. The other fields\nmust be the same as in the first request.",

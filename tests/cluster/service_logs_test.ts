@@ -191,6 +191,30 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     assert.equal((await logs("shop")).out, "other:1 on n1\n");
   });
 
+  await t.step("following a job ends with the job, although other services run on", async () => {
+    const template = { node: "n2", memory: 64, restart: "no", health: { test: ["CMD", "true"] } };
+    const services = ["good", "bad", "server"]
+      .map((name) => ({ name, template: { ...template, imageRef: `${name}:1` } }));
+    assert.equal(await problemOf(apps.deploy({ application: { name: "jobs", services } })), "");
+    const exit = async (image: string, code: number) => {
+      await write(engines.n2, image, "last words\n");
+      engines.n2.exit((await engines.n2.list()).find((each) => each.image === image)!.id, code);
+    };
+    for (const [name, exitCode] of [["good", 0], ["bad", 3]] as const) {
+      const { seen, ended } = follow(`jobs/${name}`, "--no-log-prefix");
+      await until("it follows", () => seen.out !== "");
+      await exit(`${name}:1`, exitCode);
+      for (const { out, code } of [await ended, await follow(`jobs/${name}`, "--no-log-prefix").ended]) {
+        assert.deepEqual([out, code], [`${name}:1 on n2\nlast words\n`, 0]);
+      }
+    }
+    const { seen, ended } = follow("jobs");
+    await until("it follows", () => seen.out.includes("server:1"));
+    await exit("server:1", 0);
+    assert.match((await ended).out, /jobs\/server\.1 \| last words\n$/);
+    await problemOf(apps.remove({ application: "jobs" }));
+  });
+
   await t.step("a single workload has the lines of each node that it was on", async () => {
     await n1.call("cluster.services.api.ClusterService/Spawn", {
       imageRef: "one:1",

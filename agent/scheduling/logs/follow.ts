@@ -43,7 +43,7 @@ interface Follower {
 /**
  * Yields new log lines of the selected workloads as they arrive, including those of containers that start
  * later. Reconnects to nodes without losing or repeating lines. Ends at the request's `untilMs`, or when all
- * selected workloads and applications are gone. Throws if `signal` aborts.
+ * selected workloads and replicas have ended. Throws if `signal` aborts.
  */
 export async function* followLogs(selection: Selection, options: FollowOptions): AsyncGenerator<LogEvent> {
   await using following = new Following(selection, options);
@@ -73,6 +73,8 @@ class Following implements AsyncDisposable {
   readonly #followers = new Map<string, Follower>();
   readonly #reads = new Set<Promise<void>>();
   readonly #closed = new AbortController();
+  /** Whether the selection had ended before the last search, so that the search has found all of its logs. */
+  #isSelectionOver = false;
 
   constructor(selection: Selection, options: FollowOptions) {
     this.#selection = selection;
@@ -98,6 +100,7 @@ class Following implements AsyncDisposable {
    * the client which logs are currently unavailable.
    */
   search(): LogEvent[] {
+    this.#isSelectionOver = this.#selection.isOver(this.#options.request);
     for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
       const key = keyOf(source);
       // Also read the log of a container that has already exited, if it has not been read yet. A job, or a
@@ -122,7 +125,7 @@ class Following implements AsyncDisposable {
   /** Returns whether no more log lines can come from reachable nodes. */
   isOver(): boolean {
     const isReading = (follower: Follower) => follower.state === "reading" && this.#isReachable(follower);
-    return !this.#followers.values().some(isReading) && (this.#hasExpired || this.#selection.isOver());
+    return !this.#followers.values().some(isReading) && (this.#hasExpired || this.#isSelectionOver);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

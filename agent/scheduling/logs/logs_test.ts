@@ -92,6 +92,8 @@ class Cluster {
         names: new Set(["shop"]),
         idsOf: () => ["a1"],
         record: () => undefined,
+        revision: () => undefined,
+        rollout: () => undefined,
         releases: () => [],
         watch() {},
       },

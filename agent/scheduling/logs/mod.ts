@@ -54,7 +54,7 @@ export function openLogs(options: LogsOptions): Feature {
         rules(ReadLogsRequestSchema, {
           names: ({ names }, scope) => checkNames(names, { scope, apps: options.apps }),
           resume: "nested",
-          ...all("free", "follow tail sinceMs untilMs"),
+          ...all("free", "follow awaitsUpdates tail sinceMs untilMs"),
         }),
         rules(SearchLogsRequestSchema, {
           names: ({ names }, scope) => checkNames(names, { scope, apps: options.apps }),

@@ -181,11 +181,8 @@ export class Selection {
 
   /** Returns the names of the selected workloads, and of the selected replicas that should run. */
   currentNames(): string[] {
-    const replicas = this.applications.flatMap((application) =>
-      desiredReplicas({ services: this.#options.apps.releases(application) })
-        .map(({ release, slot }) => replicaName({ application, service: release.service!.name, slot }))
-    );
-    return [...Array.from(this.#workloads.values(), ({ name }) => name), ...replicas.filter(this.#matches)];
+    const replicas = this.applications.flatMap((application) => this.#replicasOf(application));
+    return [...this.#workloads.values(), ...replicas].map(({ name }) => name);
   }
 
   /**
@@ -206,19 +203,42 @@ export class Selection {
   }
 
   /**
-   * Returns whether all selected applications are gone, and all selected workloads have stopped permanently.
+   * Returns whether all selected workloads and replicas have ended permanently, or their applications are gone.
+   * With `awaitsUpdates`, only the removal of an application ends its replicas.
    */
-  isOver(): boolean {
+  isOver({ awaitsUpdates = false } = {}): boolean {
     const { apps, core } = this.#options;
     const exists = ([name, ids]: [string, readonly string[]]) => {
       const now = apps.idsOf(name);
       const isReplaced = ids.length > 0 && now.length > 0 && !now.some((id) => ids.includes(id));
-      return apps.names.has(name) && !isReplaced;
+      return apps.names.has(name) && !isReplaced && (awaitsUpdates || !this.#haveReplicasEnded(name));
     };
     return !this.#applications.entries().some(exists) && this.#workloads.values().every(({ id, isGone }) => {
       const [first] = this.#instancesOf(id);
       return core.isStopped(id) || (first === undefined ? isGone : hasEnded(first.workload));
     });
+  }
+
+  #haveReplicasEnded(application: string): boolean {
+    const { apps } = this.#options;
+    const { completedIds = [], failedIds = [] } = apps.rollout(application)?.value ?? {};
+    const hasReplicaEnded = ({ id }: { id: string }) => {
+      const [first] = this.#instancesOf(id);
+      return first === undefined ? [...completedIds, ...failedIds].includes(id) : hasEnded(first.workload);
+    };
+    // The services are unknown until this node has received the desired revision.
+    const isKnown = apps.revision(application, apps.record(application)?.revision ?? "") !== undefined;
+    return isKnown && this.#replicasOf(application).every(hasReplicaEnded);
+  }
+
+  /** Returns the selected replicas of an application that should run. */
+  #replicasOf(application: string): { id: string; name: string }[] {
+    return desiredReplicas({ services: this.#options.apps.releases(application) })
+      .map(({ id, release, slot }) => ({
+        id,
+        name: replicaName({ application, service: release.service!.name, slot }),
+      }))
+      .filter(({ name }) => this.#matches(name));
   }
 
   readonly #matches = (name: string): boolean => this.#groups.some((text) => includes(text, name));

@@ -17,7 +17,7 @@ export interface LogsOptions {
   network: Pick<PeerNetwork, "client">;
   engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;
   manager: Pick<WorkloadManager, "watch">;
-  apps: Pick<AppStore, "names" | "record" | "releases" | "idsOf" | "watch">;
+  apps: Pick<AppStore, "names" | "record" | "revision" | "rollout" | "releases" | "idsOf" | "watch">;
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;
   log: Log;

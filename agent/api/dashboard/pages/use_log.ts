@@ -160,7 +160,7 @@ async function readNewest(
     if (untilMs !== undefined) return;
   }
   const start = text === "" ? { tail: TAIL } : { resume: pages.resume };
-  const period = untilMs === undefined ? { follow: true } : { untilMs: BigInt(untilMs) };
+  const period = untilMs === undefined ? { follow: true, awaitsUpdates: true } : { untilMs: BigInt(untilMs) };
   try {
     for await (const { event } of api.logs.read({ names: [name], ...start, ...period }, { signal })) {
       if (event.case === "start") continue;
