@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/schedule.proto.
  */
 export const file_hypercore_v1_schedule: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvc2NoZWR1bGUucHJvdG8SDGh5cGVyY29yZS52MSJvChVDcmVhdGVTY2hlZHVsZVJlcXVlc3QSDAoEY3JvbhgBIAEoCRIRCgl0aW1lX3pvbmUYAiABKAkSNQoHcmVxdWVzdBgDIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0IjkKFkNyZWF0ZVNjaGVkdWxlUmVzcG9uc2USCgoCaWQYASABKAkSEwoLbmV4dF9ydW5fbXMYAiABKAMiNQoOUnVuVm90ZVJlcXVlc3QSEwoLc2NoZWR1bGVfaWQYASABKAkSDgoGZHVlX21zGAIgASgDIjMKD1J1blZvdGVSZXNwb25zZRIRCglvYmplY3Rpb24YASABKAkSDQoFdGFrZW4YAiABKAgikwEKDlNjaGVkdWxlUmVjb3JkEgwKBGNyb24YASABKAkSEQoJdGltZV96b25lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAMSEgoKY3JlYXRlZF9ieRgEIAEoCRI1CgdyZXF1ZXN0GAUgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QiagoRU2NoZWR1bGVSdW5SZWNvcmQSDgoGZHVlX21zGAEgASgDEhIKCnNldHRsZWRfbXMYAiABKAMSDwoHcHJvYmxlbRgDIAEoCRIQCghzdGFydGluZxgEIAEoCBIOCgZtaXNzZWQYBSABKA0yZgoPU2NoZWR1bGVTZXJ2aWNlElMKBkNyZWF0ZRIjLmh5cGVyY29yZS52MS5DcmVhdGVTY2hlZHVsZVJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQ3JlYXRlU2NoZWR1bGVSZXNwb25zZTJVCg5SdW5Wb3RlU2VydmljZRJDCgRWb3RlEhwuaHlwZXJjb3JlLnYxLlJ1blZvdGVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJ1blZvdGVSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
+  fileDesc("ChtoeXBlcmNvcmUvdjEvc2NoZWR1bGUucHJvdG8SDGh5cGVyY29yZS52MSKNAQoVQ3JlYXRlU2NoZWR1bGVSZXF1ZXN0EgwKBGNyb24YASABKAkSEQoJdGltZV96b25lGAIgASgJEjUKB3JlcXVlc3QYAyABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIcChRhbGxvd3Nfc2hhcmVkX3dyaXRlcxgEIAEoCCI5ChZDcmVhdGVTY2hlZHVsZVJlc3BvbnNlEgoKAmlkGAEgASgJEhMKC25leHRfcnVuX21zGAIgASgDIjUKDlJ1blZvdGVSZXF1ZXN0EhMKC3NjaGVkdWxlX2lkGAEgASgJEg4KBmR1ZV9tcxgCIAEoAyIzCg9SdW5Wb3RlUmVzcG9uc2USEQoJb2JqZWN0aW9uGAEgASgJEg0KBXRha2VuGAIgASgIIqoBCg5TY2hlZHVsZVJlY29yZBIMCgRjcm9uGAEgASgJEhEKCXRpbWVfem9uZRgCIAEoCRIVCg1jcmVhdGVkX2F0X21zGAMgASgDEhIKCmNyZWF0ZWRfYnkYBCABKAkSNQoHcmVxdWVzdBgFIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhUKDXNoYXJlZF93cml0ZXMYBiADKAkiagoRU2NoZWR1bGVSdW5SZWNvcmQSDgoGZHVlX21zGAEgASgDEhIKCnNldHRsZWRfbXMYAiABKAMSDwoHcHJvYmxlbRgDIAEoCRIQCghzdGFydGluZxgEIAEoCBIOCgZtaXNzZWQYBSABKA0yZgoPU2NoZWR1bGVTZXJ2aWNlElMKBkNyZWF0ZRIjLmh5cGVyY29yZS52MS5DcmVhdGVTY2hlZHVsZVJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQ3JlYXRlU2NoZWR1bGVSZXNwb25zZTJVCg5SdW5Wb3RlU2VydmljZRJDCgRWb3RlEhwuaHlwZXJjb3JlLnYxLlJ1blZvdGVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlJ1blZvdGVSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
 
 /**
  * @generated from message hypercore.v1.CreateScheduleRequest
@@ -38,6 +38,13 @@ export type CreateScheduleRequest = Message<"hypercore.v1.CreateScheduleRequest"
    * @generated from field: cluster.services.api.VmSpawnRequest request = 3;
    */
   request?: VmSpawnRequest | undefined;
+
+  /**
+   * Consent that the runs write to volumes of an application or of another workload. Reading them needs none.
+   *
+   * @generated from field: bool allows_shared_writes = 4;
+   */
+  allowsSharedWrites: boolean;
 };
 
 /**
@@ -152,6 +159,13 @@ export type ScheduleRecord = Message<"hypercore.v1.ScheduleRecord"> & {
    * @generated from field: cluster.services.api.VmSpawnRequest request = 5;
    */
   request?: VmSpawnRequest | undefined;
+
+  /**
+   * The volumes of applications and other workloads to which the runs may write.
+   *
+   * @generated from field: repeated string shared_writes = 6;
+   */
+  sharedWrites: string[];
 };
 
 /**
