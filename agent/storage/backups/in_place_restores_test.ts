@@ -234,6 +234,16 @@ Deno.test("no volume is restored if one begins another epoch after its offer", a
   await at.hasEnded("new");
 });
 
+Deno.test("a restore that loses a volume during the copy says what to do", async () => {
+  await using at = await scene();
+  at.hooks.on = async (nodeId, step) => {
+    if (nodeId !== "n2" || step !== "fill") return;
+    const known = at.registers().find(({ name }) => name === "logs")!;
+    await at.nodes.get("n3")!.registers.change(known, (current) => ({ ...current, holder: "n3" }));
+  };
+  await assert.rejects(at.restore(), /"logs": it no longer belongs to this node; .* try again$/);
+});
+
 Deno.test("the backups of replaced data stay marked after a restore is acknowledged", async () => {
   await using at = await scene();
   const replacedAt = (atMs: number) => at.registers().filter((register) => isReplaced(register, atMs));

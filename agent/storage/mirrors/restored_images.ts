@@ -13,6 +13,7 @@ import type { DiskImage } from "../volumes/core/restore_steps.ts";
 import { hasDefaultMinimum } from "../volumes/core/spare.ts";
 import type { ImageRestores } from "../volumes/mirrored_volumes.ts";
 import type { VolumeContent } from "../volumes/volume_content.ts";
+import { IF_MOVING } from "../volumes/volume_copies.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { imageIn } from "./copy_files.ts";
@@ -205,7 +206,7 @@ export class RestoredImages implements ImageRestores {
   #mountOf(name: string) {
     const mount = this.#held.find(name)?.mount;
     if (mount !== undefined) return mount;
-    throw refusal(name, { action: "restore", reason: "it no longer belongs to this node" });
+    throw refusal(name, { action: "restore", reason: `it no longer belongs to this node${IF_MOVING}` });
   }
 
   /**

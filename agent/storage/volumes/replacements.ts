@@ -8,7 +8,7 @@ import { copiesOf, hasImage, wantsImage } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import { acceptOffer, type DiskImage, type Offer } from "./core/restore_steps.ts";
 import { createCopy, type Restore, restoreNotice } from "./restores.ts";
-import type { VolumeCopies } from "./volume_copies.ts";
+import { IF_MOVING, type VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 
 /**
@@ -287,9 +287,11 @@ export class Replacements {
     const known = registers.records.get(id);
     const value = known && await registers.change(known, (current) => current);
     if (value?.copyId !== oldCopyId || value.holder !== copies.holding({ id: oldCopyId }).holder) {
-      throw refusal(name, "it no longer belongs to this node");
+      throw refusal(name, `it no longer belongs to this node${IF_MOVING}`);
     }
-    if ((await store.get(name))?.isReleased) throw refusal(name, "it is being moved");
+    if ((await store.get(name))?.isReleased) {
+      throw refusal(name, "it is being moved; try again when it has arrived");
+    }
     return value;
   }
 }

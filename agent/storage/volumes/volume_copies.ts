@@ -54,6 +54,9 @@ const FORGET_MS = 30 * 86_400_000;
  */
 export const BEING_SENT = "it is being moved to another node";
 
+/** Advice for a volume that is unavailable, as it is for a few seconds during a move or a failback. */
+export const IF_MOVING = "; if the volume is moving to another node, wait until it has arrived and try again";
+
 /** What the volumes of a node need from its cluster. */
 export interface VolumeCluster {
   registers: Registers;
