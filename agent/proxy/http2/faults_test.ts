@@ -170,7 +170,10 @@ Deno.test("an upstream timeout is a 504 before the response and a reset during i
   await using silent = answering("");
   await using stalled = answering("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc");
   await using late = await proxyTo(silent, { limits: { ...SHORT, responseTimeoutMs: 100 } });
-  assert.match(await curl(late.port, "/"), /^0 2 504 \{"error":"the workload did not respond in time"/);
+  assert.match(
+    await curl(late.port, "/"),
+    /^0 2 504 \{"error":"the workload did not respond in time; .* response_timeout"/,
+  );
   await using cut = await proxyTo(stalled, { limits: { ...SHORT, idleTimeoutMs: 100 } });
   assert.match(await curl(cut.port, "/"), /^92 2 200 /);
 });

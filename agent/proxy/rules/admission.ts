@@ -41,7 +41,7 @@ export interface Admission {
    * have changed since the request passed them.
    */
   currentRoute(): ChosenRoute | undefined;
-  /** The request target to forward: the normalized path without any stripped prefix, plus the query. */
+  /** The request target to forward: the result of `HostRules.forwardedPath`, plus the query. */
   target: string;
   requestEdits?: RequestEdits;
   responseEdits?: HeaderEdits;
@@ -63,14 +63,15 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   const rules = context.routes.rulesOf(hostPort, authority);
   if (rules === undefined) throw context.routes.refusal(hostPort, authority, Date.now());
   const queryAt = target.includes("?") ? target.indexOf("?") : target.length;
-  const path = normalPath(target.slice(0, queryAt) || "/");
+  const sent = target.slice(0, queryAt) || "/";
+  const path = normalPath(sent);
   const query = target.slice(queryAt);
   const match = rules.match(path);
   if (match === undefined) {
     throw new HttpError(404, `no service answers at this path of "${authority.hostname}"`);
   }
   try {
-    return await applyRule(request, { rules, match, path, query }, context);
+    return await applyRule(request, { rules, match, sent, path, query }, context);
   } catch (error) {
     if (error instanceof HttpError) error.workload = match.chosen.target.id;
     throw error;
@@ -81,13 +82,15 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
 interface Matched {
   rules: HostRules<Target>;
   match: RuleMatch<Target>;
+  /** The path as the client has spelled it. */
+  sent: string;
   path: string;
   query: string;
 }
 
 async function applyRule(
   request: RuledRequest,
-  { rules, match, path, query }: Matched,
+  { rules, match, sent, path, query }: Matched,
   context: Context,
 ): Promise<Admission> {
   const { hostPort, authority } = request;
@@ -116,7 +119,7 @@ async function applyRule(
   return {
     route,
     currentRoute,
-    target: rest + query,
+    target: rules.forwardedPath(match, { sent, path }) + query,
     requestEdits: requestEdits(rule, prefix),
     responseEdits: response,
   };

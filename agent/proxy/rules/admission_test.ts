@@ -77,6 +77,8 @@ async function checkRules(ask: Ask): Promise<void> {
     ["/x", 200, /^front$/m],
     ["/api/v1?a=/../%2f", 200, /GET \/v1\?a=\/\.\.\/%2f HTTP[^]*X-Forwarded-Prefix: \/api\r/],
     ["//x/../%6fpen/.", 200, /GET \/open\/ HTTP(?![^]*Prefix)/, { "x-forwarded-prefix": "/x" }],
+    ["/open/https://b//%7e%2f", 200, /GET \/open\/https:\/\/b\/\/%7e%2f HTTP/],
+    ["/api/a//b", 200, /GET \/a\/\/b HTTP/],
     ["/api../x", 400],
     ["/desk", 401, /www-authenticate: Basic realm/i],
     ["/desk", 401, undefined, { authorization: basic("ann:builder") }],

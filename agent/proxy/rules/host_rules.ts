@@ -1,5 +1,5 @@
 import { trustedProxies } from "../routing/forwarded.ts";
-import { lenientReadings } from "./path.ts";
+import { isPlainSpelling, lenientReadings } from "./path.ts";
 import {
   appliesTo,
   compareRules,
@@ -80,6 +80,22 @@ export class HostRules<Target> {
           mayBeForwarded(forwarded)))
     );
     return { chosen, guards };
+  }
+
+  /**
+   * Returns the path that the service receives, without any stripped prefix. `match` is the match of `path`,
+   * which is the normal form of the client's spelling `sent`. The client's spelling is kept only if it gets the
+   * same rule and the same protections, because the service may route by that spelling.
+   */
+  forwardedPath(match: RuleMatch<Target>, { sent, path }: { sent: string; path: string }): string {
+    const normal = stripPrefix(match.chosen.rule, path);
+    if (sent === path) return normal.rest;
+    const { rest, prefix } = stripPrefix(match.chosen.rule, sent);
+    if (prefix !== normal.prefix || !isPlainSpelling(sent) || !isPlainSpelling(rest)) return normal.rest;
+    const { chosen, guards = [] } = this.match(sent) ?? {};
+    const isSame = chosen === match.chosen && guards.length === match.guards.length &&
+      guards.every((guard, at) => guard === match.guards[at]);
+    return isSame ? rest : normal.rest;
   }
 
   /**

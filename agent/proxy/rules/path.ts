@@ -13,6 +13,9 @@ const UNRESERVED = /[\w.~-]/;
 /** Parameters of a segment, as in `/a;x=1/b`, and what would begin a query or fragment after decoding. */
 const PARAMETERS = /[;?#][^/]*/g;
 
+/** A segment of only dots and white space, in a decoded path. */
+const DOT_SEGMENT = /[/\\][\s\p{Cc}]*\.[.\s\p{Cc}]*(?:[/\\;?#]|$)/u;
+
 const utf8 = new TextDecoder();
 
 /**
@@ -52,15 +55,35 @@ export function lenientReadings(path: string): string[] {
   return [...new Set([stages.at(-1)!, ...withoutParameters])].map(folded);
 }
 
+/**
+ * Reports whether a path that is not normalized has none of the parts on which applications disagree: a dot
+ * segment in any encoding, a leading `//`, which URL parsers read as a host name, and unencoded backslashes
+ * and bytes above ASCII.
+ */
+export function isPlainSpelling(path: string): boolean {
+  if (!path.startsWith("/") || /^\/\/|[\\\x80-\xff]/.test(path)) return false;
+  let text = path;
+  for (let round = 0; round <= MAX_DECODINGS && !DOT_SEGMENT.test(text); round++) {
+    const next = decoded(text);
+    if (next === text) return true;
+    text = next;
+  }
+  return false;
+}
+
 /** Returns the path itself, followed by the result of each successive percent-decoding. */
 function decodings(path: string): string[] {
   const stages = [path];
   for (;;) {
     const last = stages.at(-1)!;
-    const next = last.replace(ESCAPE, (text) => String.fromCharCode(parseInt(text.slice(1), 16)));
+    const next = decoded(last);
     if (next === last) return stages;
     if (stages.push(next) > 1 + MAX_DECODINGS) throw ambiguous();
   }
+}
+
+function decoded(path: string): string {
+  return path.replace(ESCAPE, (text) => String.fromCharCode(parseInt(text.slice(1), 16)));
 }
 
 function folded(bytes: string): string {

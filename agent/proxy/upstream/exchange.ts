@@ -559,7 +559,10 @@ export class Exchange {
   timeOut(): void {
     this.#timeout = this.#delivery === "streaming" && !this.#sink!.isBlocked
       ? new HttpError(408, "the request body did not arrive in time")
-      : new HttpError(504, "the workload did not respond in time");
+      : new HttpError(
+        504,
+        "the workload did not respond in time; to wait longer, raise its response_timeout",
+      );
     this.connection?.close();
   }
 
