@@ -9,7 +9,7 @@ import { Notifier } from "./notifier.ts";
 import { Receiver } from "./testing.ts";
 import { type Finding, identityOf } from "../loss/core/finding.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
-import { MAX_ALERT_LINES, payloadOf } from "./webhook.ts";
+import { MAX_ALERT_LINES, MAX_TEXT_LENGTH, payloadOf, post } from "./webhook.ts";
 
 const answers = {
   running: { state: "down", text: "shop/db is down." },
@@ -95,6 +95,72 @@ Deno.test("the text of a message is bounded and has no markup", () => {
   const { text, alerts } = payloadOf(many, origin);
   assert.match(text, /&lt;b&gt;\nand 2 more$/);
   assert.equal(alerts.length, MAX_ALERT_LINES + 2);
+});
+
+Deno.test("a long message loses its remedies before its alerts, and always fits", () => {
+  const alerts = (count: number, text: string): Alert[] =>
+    Array.from({ length: count }, (_, at) => ({
+      ...create(TroubleSchema, { subject: `app${at}`, gist: `${at}`, text, remedy: "mend ".repeat(40) }),
+      state: "firing",
+    }));
+  const { text } = payloadOf(alerts(6, "down ".repeat(40)), origin);
+  assert.match(text, /app5[^]*run "hypercore check"\.$/);
+  assert.doesNotMatch(text, /mend/);
+  for (const long of ["x", "&", "a<", "\u{1F4A5}"].map((each) => each.repeat(3_000))) {
+    const running = { ...answers.running, text: long };
+    const data = { ...answers.data, text: long };
+    const backup = { ...answers.backup, text: long };
+    const loud = { ...origin, cluster: long, answers: { running, data, backup } };
+    for (const count of [0, 1, 3, 100]) {
+      const { text } = payloadOf(alerts(count, long), loud);
+      assert.ok(text.length <= MAX_TEXT_LENGTH && text.isWellFormed(), `${count} alerts: ${text.length}`);
+      assert.doesNotMatch(text, /<|&(?!amp;|lt;)/);
+      assert.equal(text.includes("app0"), count > 0);
+    }
+  }
+});
+
+Deno.test("a receiver that rejects unknown fields gets the text alone", async () => {
+  await using receiver = new Receiver();
+  receiver.rejects = (body) => Object.keys(body).length > 1 ? 400 : undefined;
+  const payload = payloadOf([], origin);
+  await post(receiver.url, { payload, signal: new AbortController().signal });
+  assert.deepEqual(receiver.messages, [{ text: payload.text }]);
+});
+
+Deno.test("an alert that the receiver always rejects holds back no other alert", async () => {
+  await using receiver = new Receiver();
+  receiver.rejects = ({ text }) => text.includes("bad") ? 403 : undefined;
+  const records = new AlertRecords(await memoryStore());
+  await records.setWebhook(create(WebhookSchema, { url: receiver.url }));
+  const subjects = ["bad", "a", "b"];
+  const [finding] = assessmentOf("critical").findings;
+  let nowMs = 0;
+  const notifier = new Notifier({
+    records,
+    isSender: () => true,
+    assessment: () => ({
+      findings: subjects.map((subject) => ({ ...finding, subject })),
+      isOver: () => true,
+    }),
+    origin: () => origin,
+    steadyMs: () => nowMs,
+    signal: new AbortController().signal,
+    log: silentLog,
+  });
+  const pass = async (looks: number, ms: number) => {
+    for (let look = 0; look < looks; look++) {
+      nowMs += ms;
+      await notifier.look();
+    }
+    return receiver.messages.splice(0).flatMap(({ alerts }) => alerts.map(({ subject }) => subject));
+  };
+  assert.deepEqual(await pass(30, 5_000), ["a", "b"]);
+  subjects.push("later");
+  assert.deepEqual(await pass(1, 1), ["later"]);
+  assert.match(records.problem(), /status 403/);
+  receiver.rejects = () => undefined;
+  assert.deepEqual([await pass(1, 300_000), records.problem()], [["bad"], ""]);
 });
 
 Deno.test("one cause is one line, and those that it hits later make few messages", () => {

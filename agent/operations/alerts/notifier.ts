@@ -1,15 +1,13 @@
-import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type Alert, AlertPlan } from "./alert_plan.ts";
 import type { AlertRecords } from "./alert_records.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
-import { type Origin, payloadOf, post } from "./webhook.ts";
+import { Outbox } from "./outbox.ts";
+import { type Origin, payloadOf, post, RejectedMessageError } from "./webhook.ts";
 
 /** How often the node that sends alerts checks the cluster for problems, in milliseconds. */
 export const CHECK_INTERVAL_MS = 5_000;
-/** Upper bound of the exponential backoff after failed deliveries, in milliseconds. */
-const LONGEST_BACKOFF_MS = 300_000;
 
 export interface NotifierOptions {
   records: AlertRecords;
@@ -30,7 +28,7 @@ export class Notifier {
   readonly #options: NotifierOptions;
   readonly #plan = new AlertPlan();
   #looking: Promise<void> | undefined;
-  #backoff: { url: string; failures: number; untilMs: number } | undefined;
+  #receiver: { url: string; outbox: Outbox } | undefined;
   /**
    * Alerts that were delivered but could not be recorded yet. Without this list, a full disk would cause them
    * to be resent at each check.
@@ -56,26 +54,27 @@ export class Notifier {
     if (webhook === undefined || !isSender()) return this.#plan.reset();
     const { url, afterSeconds } = webhook;
     const nowMs = steadyMs();
-    const alerts = this.#plan.due(assessment(), {
+    const due = this.#plan.due(assessment(), {
       reported: records.reported(),
       afterMs: afterSeconds * 1000,
       nowMs,
     });
-    const backoff = this.#backoff?.url === url ? this.#backoff : undefined;
-    if (alerts.length === 0 || nowMs < (backoff?.untilMs ?? 0)) return;
+    if (this.#receiver?.url !== url) this.#receiver = { url, outbox: new Outbox() };
+    const { outbox } = this.#receiver;
+    const alerts = outbox.next(due, nowMs);
+    if (alerts.length === 0) return;
     try {
       await post(url, { payload: payloadOf(alerts, origin()), signal });
     } catch (error) {
-      const failures = (backoff?.failures ?? 0) + 1;
-      const delayMs = backoffMs(failures, { firstMs: CHECK_INTERVAL_MS, maxMs: LONGEST_BACKOFF_MS });
-      this.#backoff = { url, failures, untilMs: nowMs + delayMs };
+      if (error instanceof RejectedMessageError) outbox.noteRejected(alerts, nowMs);
+      else outbox.noteUnavailable(nowMs);
       if (!signal.aborted) await records.setProblem(reasonOf(error));
       throw error;
     }
-    this.#backoff = undefined;
+    outbox.noteDelivered(alerts);
     this.#unrecorded = alerts;
     await this.#record();
-    await records.setProblem("");
+    if (!outbox.hasRejected) await records.setProblem("");
   }
 
   async #record(): Promise<void> {

@@ -17,6 +17,20 @@ const TIMEOUT_MS = 10_000;
 export const MAX_ALERT_LINES = 8;
 /** Maximum length of the problem description, and of the remedy, in one line of a message, in characters. */
 const PART_LENGTH = 300;
+/** Maximum length of a message's text, in characters. Discord rejects a longer text. */
+export const MAX_TEXT_LENGTH = 2_000;
+/**
+ * Maximum length of an alert's line after escaping, in characters. One such line always fits below the four
+ * lines of the summary, which have at most {@linkcode PART_LENGTH} each.
+ */
+const LINE_LENGTH = 700;
+/** Statuses with which a receiver rejects the fields or the size of a request's body. */
+const BAD_BODY: readonly number[] = [400, 413, 422];
+/** Statuses with which a receiver says that it accepts no message at the moment. */
+const BUSY: readonly number[] = [408, 429, 502, 503, 504];
+
+/** Thrown if the receiver has rejected a message, and may well accept another one. */
+export class RejectedMessageError extends RuntimeError {}
 
 /** Body of a webhook request. Chat services show `text`, and programs read the other fields. */
 export interface Payload {
@@ -47,15 +61,13 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
     alerts.toSorted((a, b) => Number(FAILURES.includes(b.topic)) - Number(FAILURES.includes(a.topic))),
     (each) => each.state === "resolved" ? each.topic : causeOf(each),
   );
-  const ordered = withEffectsBelow(groups);
-  const lines = ordered.slice(0, MAX_ALERT_LINES).map(lineOf);
-  const omitted = ordered.slice(lines.length).flatMap(({ like }) => like).length;
-  if (omitted > 0) lines.push(`and ${omitted} more`);
-  const summary = [answers.running, answers.data, answers.backup].map(({ text }) => cut(text));
-  if (alerts.length === 0) lines.push("Failures and recoveries will be reported here.");
-  // Escape the text, so that the output of a health check cannot become Slack markup, such as a mention.
-  const text = [`Hypercore ${cluster}${doubt}`, ...summary, "", ...lines].join("\n")
-    .replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;");
+  const summary = [
+    `Hypercore ${cluster}${doubt}`,
+    answers.running.text,
+    answers.data.text,
+    answers.backup.text,
+  ];
+  const text = textOf(summary.map((line) => escaped(line, PART_LENGTH)), withEffectsBelow(groups));
   const sent = alerts.map(({ state, topic, subject, aspect, status, text, remedy, cause }) => ({
     state,
     topic,
@@ -95,7 +107,38 @@ function withEffectsBelow(groups: readonly (readonly Alert[])[]): Line[] {
   );
 }
 
-function lineOf({ like, isEffect }: Line): string {
+/** Returns a message's text. If the text would be too long, omits the remedies first, and then the last lines. */
+function textOf(summary: readonly string[], lines: readonly Line[]): string {
+  if (lines.length === 0) {
+    return [...summary, "", "Failures and recoveries will be reported here."].join("\n");
+  }
+  const render = (count: number, { hasRemedies }: { hasRemedies: boolean }) => {
+    const omitted = lines.slice(count).flatMap(({ like }) => like).length;
+    return [
+      ...summary,
+      "",
+      ...lines.slice(0, count).map((line) => escaped(lineOf(line, { hasRemedies }), LINE_LENGTH)),
+      ...omitted > 0 ? [`and ${omitted} more`] : [],
+      ...hasRemedies ? [] : ['For details and remedies, run "hypercore check".'],
+    ].join("\n");
+  };
+  let text = render(MAX_ALERT_LINES, { hasRemedies: true });
+  for (let count = MAX_ALERT_LINES; text.length > MAX_TEXT_LENGTH && count > 0; count--) {
+    text = render(count, { hasRemedies: false });
+  }
+  return text;
+}
+
+/**
+ * Escapes a line, so that the output of a health check cannot become Slack markup, such as a mention. Then cuts
+ * the line to `length` characters.
+ */
+function escaped(line: string, length: number): string {
+  return line.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;")
+    .slice(0, length).replace(/&[a-z]*$/, "").toWellFormed();
+}
+
+function lineOf({ like, isEffect }: Line, { hasRemedies }: { hasRemedies: boolean }): string {
   const [{ state, status, topic, subject, aspect, text, remedy, cause }] = like;
   const isOne = like.length === 1;
   if (state === "resolved") {
@@ -106,7 +149,7 @@ function lineOf({ like, isEffect }: Line): string {
     create(FindingSchema, { topic, subject, text: cut(text), summary: { text: cut(gist) } })
   );
   // Omit the remedy of an alert that is caused by another problem, because fixing the cause resolves it.
-  const advice = remedy === "" || cause !== ""
+  const advice = !hasRemedies || remedy === "" || cause !== ""
     ? ""
     : `. Fix${isOne ? "" : ` for ${subject}`}: ${cut(remedy)}`;
   return `${isEffect ? "  -" : `${status.toUpperCase()}:`} ${statementOf(findings).text}${advice}`;
@@ -117,29 +160,43 @@ function cut(part: string): string {
 }
 
 /**
- * Sends a message to the webhook. Throws `precondition` unless the response status is 2xx. The thrown errors
- * have no `cause`, because it would contain the secret URL.
+ * Sends a message to the webhook. If the receiver rejects the body, sends only its `text`, because Google Chat
+ * accepts no other fields. Throws `precondition` unless the response status is 2xx; see also {@linkcode
+ * RejectedMessageError}. The thrown errors have no `cause`, because it would contain the secret URL.
  */
 export async function post(
   url: string,
   { payload, signal }: { payload: Payload; signal: AbortSignal },
 ): Promise<void> {
+  const { text, node } = payload;
+  let status = await statusOf(url, { body: payload, node, signal });
+  if (BAD_BODY.includes(status)) status = await statusOf(url, { body: { text }, node, signal });
+  if (status >= 200 && status < 300) return;
+  const message = `Cannot call the webhook: the server responds with status ${status}`;
+  throw new (BUSY.includes(status) ? RuntimeError : RejectedMessageError)("precondition", message);
+}
+
+/** Posts JSON, and returns the response's status. `node` is this node's name, for errors. */
+async function statusOf(
+  url: string,
+  { body, node, signal }: { body: Partial<Payload>; node: string; signal: AbortSignal },
+): Promise<number> {
   using deadline = new AbortScope([signal], { timeoutMs: TIMEOUT_MS, ignoresStalls: true });
   const failure = (reason: string) => new RuntimeError("precondition", `Cannot call the webhook: ${reason}`);
   const response = await fetch(url, {
     method: "POST",
     headers: { "content-type": "application/json", "user-agent": "hypercore" },
-    body: JSON.stringify(payload),
+    body: JSON.stringify(body),
     redirect: "manual",
     signal: deadline.signal,
   }).catch(() => {
     signal.throwIfAborted();
     throw failure(
       deadline.signal.aborted
-        ? `the server does not respond to node ${payload.node} within ${TIMEOUT_MS / 1000} s`
-        : `node ${payload.node} cannot connect to the server; check the host name and port in the URL, and the server's certificate`,
+        ? `the server does not respond to node ${node} within ${TIMEOUT_MS / 1000} s`
+        : `node ${node} cannot connect to the server; check the host name and port in the URL, and the server's certificate`,
     );
   });
   await response.body?.cancel();
-  if (!response.ok) throw failure(`the server responds with status ${response.status}`);
+  return response.status;
 }
