@@ -135,6 +135,33 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
     await ok(holder, `uncordon ${holder.name}`);
   });
 
+  await step("the volume of an application that is down leaves a drained node, with all writes", async () => {
+    const primary = running()!;
+    const others = shop.nodes.filter((node) => node !== primary);
+    await shop.commit(primary, "last");
+    await ok(primary, "down shop");
+    for (const { name } of others) await ok(primary, `cordon ${name}`);
+    const blocked = await run(primary, `drain ${primary.name}`);
+    assert.equal(blocked.code, 1);
+    assert.match(blocked.text, /Cannot drain .*shop_pg: this volume stays, because no other node/);
+    const [cordoned, next] = others;
+    await ok(primary, `uncordon ${next.name}`);
+    const drained = await ok(cordoned, `drain ${primary.name}`);
+    assert.match(drained, new RegExp(`shop_pg moved ${next.name}`));
+    assert.match(drained, /its copy on another node will take over/);
+    assert.deepEqual([valueOn(primary).holderName, shop.inSync(primary).length], [next.name, 3]);
+    await ok(primary, `drain ${primary.name}`);
+
+    // A deployment moves the volume again if its new primary may not run the service.
+    await ok(shop.nodes[0], `uncordon ${cordoned.name}`);
+    await ok(shop.nodes[0], `cordon ${next.name}`);
+    await shop.deploy();
+    await until("it runs on the remaining node", () => shop.runsOn(cordoned));
+    await shop.untilProtected();
+    assert.deepEqual([minCopiesOf(valueOn(cordoned)), shop.rows(cordoned)], [2, ["last", "saved"]]);
+    for (const { name } of [primary, next]) await ok(primary, `uncordon ${name}`);
+  });
+
   await step("a deleted volume is restored although no other node has room", async () => {
     const primary = running()!, others = shop.nodes.filter((node) => node !== primary);
     await ok(primary, "backup shop");
@@ -142,7 +169,7 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
     await ok(primary, `volume remove ${VOLUME}`);
     for (const node of others) shop.blocksOf(node).lacking = "no room";
     assert.match(await ok(primary, "restore shop --yes"), /had been deleted.*warning: .*LOWERED from 2 to 1/);
-    assert.deepEqual([minCopiesOf(valueOn(primary)), shop.rows(primary)], [1, ["saved"]]);
+    assert.deepEqual([minCopiesOf(valueOn(primary)), shop.rows(primary)], [1, ["last", "saved"]]);
   });
 });
 

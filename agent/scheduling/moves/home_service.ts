@@ -92,9 +92,12 @@ export async function changeOf(
 
 /**
  * If this node is busy with these volumes or their workloads, returns a text that says what must finish
- * before they can move back to their usual node. Otherwise returns undefined.
+ * before they can move. Otherwise returns undefined.
  */
-function workOn(names: readonly string[], options: HomeServiceOptions): string | undefined {
+export function workOn(
+  names: readonly string[],
+  options: Pick<HomeServiceOptions, "manager" | "volumes" | "apps">,
+): string | undefined {
   const { volumes: { operations, copies }, apps } = options;
   const users = usersOf(names, options);
   const work = operations.list().find(({ volume, kind }) =>
@@ -115,7 +118,7 @@ function workOn(names: readonly string[], options: HomeServiceOptions): string |
   return isSettled ? undefined : "its services have started or stopped";
 }
 
-function usersOf(names: readonly string[], { manager }: HomeServiceOptions): Workload[] {
+function usersOf(names: readonly string[], { manager }: Pick<HomeServiceOptions, "manager">): Workload[] {
   return [...new Set(names.flatMap((name) => manager.usersOf(name)))];
 }
 

@@ -34,6 +34,7 @@ import { NodeDrain, type NodeDrainOptions } from "./node_drain.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
 import { transferService } from "./transfer_service.ts";
+import { UnusedMirrors, type UnusedMirrorsOptions } from "./unused_mirrors.ts";
 import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./volume_receiver.ts";
 
 export interface TransfersOptions extends VolumeReceiverOptions {
@@ -95,13 +96,13 @@ export function openTransfers(options: TransfersOptions): Transfers {
   };
 }
 
-export interface MovesOptions {
+export interface MovesOptions extends Pick<UnusedMirrorsOptions, "volumes" | "groups" | "schedules"> {
   identity: NodeIdentity;
   cluster: Cluster & Pick<NodeDrainOptions, "durable">;
   network: PeerNetwork;
   manager: WorkloadManager;
   placement: Placement;
-  apps: ExplicitMovesOptions["apps"] & Adopters;
+  apps: ExplicitMovesOptions["apps"] & UnusedMirrorsOptions["apps"] & Adopters;
   volumeRecords: ExplicitMovesOptions["volumeRecords"];
   otherMembers: SetMovesOptions["otherMembers"];
   takeovers: StrandedWorkloadsOptions["takeovers"];
@@ -124,10 +125,19 @@ export interface Moves extends Feature {
 }
 
 /** Opens the components for moves, drains, and moving workloads away at a shutdown. */
-export function openMoves(
-  { identity, cluster, network, manager, placement, apps, volumeRecords, otherMembers, takeovers, log }:
-    MovesOptions,
-): Moves {
+export function openMoves(options: MovesOptions): Moves {
+  const {
+    identity,
+    cluster,
+    network,
+    manager,
+    placement,
+    apps,
+    volumeRecords,
+    otherMembers,
+    takeovers,
+    log,
+  } = options;
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
   const { local, placer, locks, evictions } = placement;
@@ -159,12 +169,14 @@ export function openMoves(
     apps,
     log,
   });
+  const unusedMirrors = new UnusedMirrors({ ...options, nodeId, core, recordSync: cluster.recordSync });
   const nodeDrain = new NodeDrain({
     nodeId,
     durable: cluster.durable,
     local,
     cluster: operations,
     mover,
+    moveUnused: (names, moving) => unusedMirrors.move(names, moving),
     log,
   });
   const failingVolumes = new FailingVolumeMoves(mover, local.pendingMoves);

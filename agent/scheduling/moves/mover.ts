@@ -35,6 +35,11 @@ export interface MoveAllOptions extends MoveOptions {
   except?: ReadonlySet<string>;
 }
 
+export interface DrainOptions extends MoveAllOptions {
+  /** Moves volumes that no workload uses, and skips those that it cannot handle. Only the drained node has it. */
+  moveUnused?: (names: readonly string[], options: MoveOptions) => AsyncIterable<MoveStep>;
+}
+
 /** Event that reports a step of a move. */
 export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
 
@@ -230,10 +235,10 @@ export class Mover {
 
   /**
    * Tries once to move each workload off a node that is already cordoned. Workloads that cannot be moved stay
-   * and are reported as "failed", and so are volumes without a workload (docs/explanations/storage.md).
+   * and are reported as "failed", and so are unused volumes without a mirror (docs/explanations/storage.md).
    * Replicas of global services stop last, because the others may need them.
    */
-  async *drain(nodeId: string, options: MoveAllOptions): AsyncGenerator<MoveStep> {
+  async *drain(nodeId: string, options: DrainOptions): AsyncGenerator<MoveStep> {
     yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
     options.signal.throwIfAborted();
     yield* this.#unusedVolumes(nodeId, options);
@@ -247,16 +252,21 @@ export class Mover {
   }
 
   /**
-   * Yields a "failed" step for each volume that remains on a drained node without a workload. Volumes of
-   * global services are not reported, because they belong to their node.
+   * Moves the volumes that remain on a drained node without a workload, and yields a "failed" step for each
+   * that stays. Volumes of global services are not reported, because they belong to their node.
    */
-  async *#unusedVolumes(nodeId: string, { signal }: MoveOptions): AsyncGenerator<MoveStep> {
-    const volumes = await this.#cluster.volumesOn(nodeId, signal);
+  async *#unusedVolumes(nodeId: string, options: DrainOptions): AsyncGenerator<MoveStep> {
+    const volumes = await this.#cluster.volumesOn(nodeId, options.signal);
     const remaining = new Set(this.#cluster.on(nodeId).map(({ id }) => id));
-    for (const { name, usedBy = "" } of volumes) {
-      if (remaining.has(usedBy) || name.endsWith(nodeSuffix(nodeId))) continue;
-      yield { id: name, step: "failed", detail: UNUSED };
+    const unused = new Set(
+      volumes.filter(({ name, usedBy = "" }) => !remaining.has(usedBy) && !name.endsWith(nodeSuffix(nodeId)))
+        .map(({ name }) => name),
+    );
+    for await (const step of options.moveUnused?.([...unused], options) ?? []) {
+      unused.delete(step.id!);
+      yield step;
     }
+    for (const id of unused) yield { id, step: "failed", detail: UNUSED };
   }
 
   /** Moves all workloads off a node that is already cordoned; see {@linkcode drain}. */
@@ -336,7 +346,7 @@ interface NextStep {
 }
 
 const STOPPED = "it was stopped meanwhile";
-/** Why a drain leaves a volume on its node. */
+/** Why a drain leaves a volume without a mirror on its node. */
 export const UNUSED =
   "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
   'or save its data with "hypercore volume export" and then delete it with "volume remove"';

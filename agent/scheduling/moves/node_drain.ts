@@ -7,7 +7,7 @@ import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { MoveDelay } from "../placement/pending_moves.ts";
 import { type ClusterMoves, type Movable, refusalPrefix } from "./cluster_moves.ts";
-import { checkUptime, type Mover, type MoveStep } from "./mover.ts";
+import { checkUptime, type DrainOptions, type Mover, type MoveStep } from "./mover.ts";
 
 /**
  * Delay between the rounds of a drain. A restarted agent also waits `firstMs` before its first round, during
@@ -32,6 +32,7 @@ export interface NodeDrainOptions {
   local: Pick<LocalNode, "cordon" | "uncordoned" | "isClosed" | "pendingMoves">;
   cluster: Pick<ClusterMoves, "on">;
   mover: Pick<Mover, "drain">;
+  moveUnused: DrainOptions["moveUnused"];
   log: Log;
 }
 
@@ -119,7 +120,7 @@ export class NodeDrain implements AsyncDisposable {
 
   /** Tries once to move each workload, and ends the drain if none is left. */
   async #round(clients: readonly Channel<MoveStep>[]): Promise<void> {
-    const { nodeId, durable, local, mover } = this.#options;
+    const { nodeId, durable, local, mover, moveUnused } = this.#options;
     const { drain } = durable;
     if (drain === undefined) throw uncordonedError();
     // A machine that is shutting down moves its workloads in hand_over.ts, and drains again after its boot.
@@ -133,7 +134,7 @@ export class NodeDrain implements AsyncDisposable {
     this.#delayAll("it waits for other moves");
     // If a shutdown cancels a move, keep the new instance, because the old instance stops with this machine.
     const moving = { ...drain, except, signal: scope.signal, keepsNewInstance: () => local.isClosed };
-    for await (const step of mover.drain(nodeId, moving)) {
+    for await (const step of mover.drain(nodeId, { ...moving, moveUnused })) {
       if (scope.signal.aborted) continue;
       if (step.step === "started") started.add(step.id!);
       if (step.step === "failed") failed.add(step.id!);
@@ -172,7 +173,7 @@ export class NodeDrain implements AsyncDisposable {
     if (delay === undefined) this.#delays.delete(id);
     else this.#delays.set(id, delay);
     this.#publish();
-    if (step.step === "moved") log.info("the drain has moved a workload", { id, node });
+    if (step.step === "moved") log.info("the drain has moved a workload or volume", { id, node });
     if (delay?.isBlocked && delay.reason !== earlier?.reason) {
       log.warn("the drain cannot move a workload yet", { id, reason: delay.reason });
     }

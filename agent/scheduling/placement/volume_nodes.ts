@@ -2,6 +2,9 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { exclusionOf } from "../../cluster/state/constraints.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import { namedNode, nodeSetting, pinnedHome } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -150,6 +153,34 @@ export class VolumeNodes {
       nodeName: nameOf(view, primary),
     }));
   }
+}
+
+/**
+ * Returns the healthy nodes that have all these volumes in sync, and from which no cordon, constraint or named
+ * node excludes the `requests` that use the volumes. Sorts by id, so that all nodes choose alike.
+ */
+export function possiblePrimaries(
+  nodes: readonly NodeSummary[],
+  { volumes, requests }: { volumes: readonly Register[]; requests: readonly VmSpawnRequest[] },
+): NodeSummary[] {
+  return inSyncWith(nodes, volumes)
+    .filter((node) => node.life === "live" && conditionsOf(node).length === 0 && mayRun(node, requests))
+    .sort((a, b) => a.id < b.id ? -1 : 1);
+}
+
+/** Returns false if a cordon, a constraint or a named node excludes these workloads from a node. */
+export function mayRun(
+  { id, name, member, header }: NodeSummary,
+  requests: readonly VmSpawnRequest[],
+): boolean {
+  const attributes = {
+    id,
+    name,
+    tags: { ...member?.tags, ...header?.tags },
+    cordoned: header?.cordoned ?? false,
+  };
+  return exclusionOf(requests)(attributes) === undefined &&
+    requests.every((request) => [undefined, id, name].includes(namedNode(request)));
 }
 
 /** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */

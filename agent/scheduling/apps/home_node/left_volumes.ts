@@ -15,13 +15,14 @@ import { groupsOf } from "../../../spec/service_groups.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
 import { hasLiveMajority, type Register } from "../../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
+import { mayRun, possiblePrimaries } from "../../placement/volume_nodes.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
 
 export interface LeftVolumesOptions {
   nodeId: string;
   store: Pick<AppStore, "folders">;
-  core: Pick<ClusterCore, "list" | "replicas" | "unreachable" | "isStopped">;
+  core: Pick<ClusterCore, "list" | "nodes" | "replicas" | "unreachable" | "isStopped">;
   volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -59,11 +60,12 @@ interface Slot {
 }
 
 /**
- * Moves volumes that no running workload would bring along, before a deployment or a job needs them. There are three cases:
+ * Moves volumes that no running workload would bring along, before a deployment or a job needs them. There are four cases:
  *
  * - A service with a bind mount, or with another application's managed directory, follows that path to a new home node.
  * - A service needs a volume together with a managed directory that has moved while the volume was unused.
  * - The primary of a mirrored volume is unreachable, and has no running workload whose failover would take the volume over.
+ * - Unused mirrored volumes are apart, or their primary may not run their services, as can happen after a drain.
  */
 export class LeftVolumes {
   constructor(private readonly options: LeftVolumesOptions) {}
@@ -176,7 +178,7 @@ export class LeftVolumes {
     const home = slots.map(({ service }) => this.#followedHomeNode(service, application)).find(Boolean);
     const isStarting = slots.some((slot) => slot.isStarting);
     if (home === undefined && !isStarting) return [];
-    let to = home?.nodeId ?? this.#gatheringNode(held);
+    let to = home?.nodeId ?? this.#gatheringNode(held) ?? this.#eligibleMirror(slots, held);
     const away = held.filter(({ holder }) =>
       this.#isLive(holder) ? to !== undefined && holder !== to : isStarting && holder !== to
     );
@@ -215,6 +217,22 @@ export class LeftVolumes {
     const reachable = held.filter(({ holder }) => this.#isLive(holder));
     const managed = reachable.find(({ name }) => homes.ofVolumes([name]) !== undefined);
     return (managed ?? (reachable.length < held.length ? reachable.at(0) : undefined))?.holder;
+  }
+
+  /**
+   * Returns the id of a node that has these mirrored volumes in sync and may run their services. Returns
+   * undefined if there is none, or if the volumes already have one primary that may run the services.
+   */
+  #eligibleMirror(slots: readonly Slot[], held: readonly Register[]): string | undefined {
+    if (held.length === 0 || !held.every((each) => isMirrored(each) && this.#isLive(each.holder))) {
+      return undefined;
+    }
+    const nodes = this.options.core.nodes();
+    const requests = slots.map(({ service }) => service.template!);
+    const heldBy = (nodeId: string) => held.filter(({ holder }) => holder === nodeId).length;
+    if (nodes.some((node) => heldBy(node.id) === held.length && mayRun(node, requests))) return undefined;
+    return possiblePrimaries(nodes, { volumes: held, requests })
+      .sort((a, b) => heldBy(b.id) - heldBy(a.id)).at(0)?.id;
   }
 
   /**

@@ -10,14 +10,17 @@ import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance, NodeSummary } from "../../../cluster/state/core/reads.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { replicaName } from "../../../spec/replica_name.ts";
+import { isMirrored } from "../../../storage/volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import { blockerOf, refusal } from "../../moves/cluster_moves.ts";
 import { UNUSED } from "../../moves/mover.ts";
+import { NO_OTHER_COPY } from "../../moves/unused_mirrors.ts";
+import { possiblePrimaries } from "../../placement/volume_nodes.ts";
 
 export interface WorkloadPreviewsOptions {
   core: Pick<ClusterCore, "list" | "nodes">;
   view: Pick<ClusterView, "find" | "node" | "withVolume">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes" | "registers">;
 }
 
 type WorkloadMethod = "restartWorkload" | "removeWorkload" | "move" | "cordon" | "drain";
@@ -88,18 +91,32 @@ export function workloadPreviews(
       const unused = volumeRecords.holders().filter(({ name, nodeId }) =>
         nodeId === node.id && !name.endsWith(nodeSuffix(nodeId)) && view.withVolume(name) === undefined
       );
+      const volumeObstacles = Map.groupBy(unused, ({ name }) => {
+        const volumes = volumeRecords.registers(name).filter(({ holder }) => holder === node.id);
+        if (!isMirrored(volumes.at(0))) return UNUSED;
+        const hasCopy = possiblePrimaries(nodes, { volumes, requests: [] }).some(({ id }) => id !== node.id);
+        return hasCopy ? undefined : NO_OTHER_COPY;
+      });
+      const aboutVolumes = (reason: string | undefined, text: string) => {
+        const names = volumeObstacles.get(reason)?.map(({ name }) => shownName(name));
+        return names === undefined ? [] : [`${someOf(names)}: ${text}`];
+      };
       return {
         notes: [
           `${node.name} will get no new workloads until you uncordon it`,
           ...sentence(moving, "will move to other nodes, if they have enough capacity"),
           ...sentence(globals, "will stop, because replicas of global services do not move"),
+          ...aboutVolumes(
+            undefined,
+            "no workload uses this volume, and its copy on another node will take over",
+          ),
         ],
         warnings: [
           ...moveDowntime(moving),
           ...[...obstacles].flatMap(([reason, staying]) =>
             reason === undefined ? [] : sentence(staying, `will stay on ${node.name}: ${reason}`)
           ),
-          ...unused.length === 0 ? [] : [`${someOf(unused.map(({ name }) => shownName(name)))}: ${UNUSED}`],
+          ...[UNUSED, NO_OTHER_COPY].flatMap((reason) => aboutVolumes(reason, reason)),
         ],
       };
     },
