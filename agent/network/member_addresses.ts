@@ -157,6 +157,11 @@ function sharedAddresses(addresses: readonly string[]): string[] {
     .sort().sort((a, b) => rank(a) - rank(b));
 }
 
+/** Returns the IP addresses that a member has published, public addresses first. */
+export function addressesOfMember(records: Pick<Records, "get">, nodeId: string): string[] {
+  return addressesIn(records.get(PREFIX + nodeId)).map(withoutLength);
+}
+
 /** Returns the valid IP addresses in a member's address record, which lists them separated by spaces. */
 function addressesIn(record: StoredRecord | undefined): string[] {
   const words = new TextDecoder().decode(record?.value).split(" ", MAX_MEMBER_ADDRESSES);

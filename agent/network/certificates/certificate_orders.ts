@@ -14,7 +14,7 @@ import { Accounts } from "./accounts.ts";
 import { type AcmeClient, AcmeError, MAX_RETRY_AFTER_MS } from "./acme/acme_client.ts";
 import { CertificateOrder } from "./certificate_order.ts";
 import type { CertificateRecords, StoredCertificate, StoredOrder } from "./certificate_records.ts";
-import { checkDomain, type DomainNetwork } from "./domain_check.ts";
+import { checkDomain, type DomainNetwork, type DomainProblem, resolveAll } from "./domain_check.ts";
 import { domainCheckToken } from "./proxy_certificates.ts";
 import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
 
@@ -46,8 +46,13 @@ const MAX_SLEEP_MS = 10_000;
  * check would order a duplicate.
  */
 const SETTLE_MS = 2_000;
-/** Maximum number of node addresses that an error message suggests for a domain's DNS records. */
-const SUGGESTED_NODES = 3;
+/**
+ * How often a domain is checked again while its order backs off after a failed domain check and a failed
+ * validation, in milliseconds.
+ */
+export const RECHECK_MS = 600_000;
+
+const CHECK_FAILED = "cannot check whether a domain points to this cluster";
 
 export interface CertificateOrdersOptions {
   nodeId: string;
@@ -70,6 +75,8 @@ export interface CertificateOrdersOptions {
    */
   replicate: (record: StoredRecord, options: { needsMajority: boolean }) => Promise<void>;
   domainNetwork: DomainNetwork;
+  /** Returns the IP addresses that a member has published. */
+  addressesOf: (nodeId: string) => readonly string[];
   events: Pick<ClusterEvents, "emit">;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
@@ -100,6 +107,11 @@ export class CertificateOrders implements Disposable {
    * that stored time, and the time at which the order is actually retried.
    */
   readonly #misdated = new Map<string, { storedMs: number; dueMs: number }>();
+  /**
+   * The domains whose last order this node began although the domain check had failed: the check's problem, and
+   * the time of the next check in milliseconds since the epoch.
+   */
+  readonly #doubts = new Map<string, { text: string; recheckMs: number }>();
   readonly #running = new Map<string, Promise<void>>();
   readonly #stopListening: () => void;
   #timer?: ReturnType<typeof setTimeout>;
@@ -161,8 +173,9 @@ export class CertificateOrders implements Disposable {
     if (signal.aborted) return;
     const secured = [...this.#siblings].filter(([, domain]) => certificateRecords.certificate(domain));
     const wanted = this.#domains.union(new Map(secured));
-    for (const domain of this.#dueSince.keys()) if (!wanted.has(domain)) this.#dueSince.delete(domain);
-    for (const domain of this.#misdated.keys()) if (!wanted.has(domain)) this.#misdated.delete(domain);
+    for (const byDomain of [this.#dueSince, this.#misdated, this.#doubts]) {
+      for (const domain of byDomain.keys()) if (!wanted.has(domain)) byDomain.delete(domain);
+    }
     const waits = recordSync.isBehind ? [] : [...wanted].map((domain) => this.#plan(domain));
     this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
     await Promise.all(this.#running.values());
@@ -202,6 +215,7 @@ export class CertificateOrders implements Disposable {
     );
     if (dueMs > now) {
       this.#dueSince.delete(domain);
+      if (order?.failureKind === "refused") this.#recheckIfDue(domain);
       if (certificate && this.#rank(domain) === 0) {
         if (this.#renewals.isOutdated(certificate)) void this.#renewals.update(certificate);
         if (order && nextAttemptMs + ORDER_MS < now && this.#isObsolete(order, certificate)) {
@@ -229,6 +243,27 @@ export class CertificateOrders implements Disposable {
     });
     this.#running.set(domain, run);
     return MAX_SLEEP_MS;
+  }
+
+  /**
+   * Ends the backoff of a doubted domain once the domain check passes. The user has then corrected the DNS
+   * records, and must not wait for a day. The check costs no validation at the authority.
+   */
+  #recheckIfDue(domain: string): void {
+    const { certificateRecords, nowMs, signal, log } = this.#options;
+    const doubt = this.#doubts.get(domain);
+    if (doubt === undefined || doubt.recheckMs > nowMs() || this.#running.size >= MAX_ORDERS) return;
+    doubt.recheckMs = nowMs() + RECHECK_MS;
+    const recheck = async () => {
+      if (await this.#checkDomain(domain, { mustAnswer: true, signal }) !== undefined) return;
+      this.#doubts.delete(domain);
+      const order = certificateRecords.order(domain);
+      if (order !== undefined) await certificateRecords.putOrder(domain, { ...order, nextAttemptMs: 0n });
+    };
+    const run = recheck().catch((error) => {
+      if (!signal.aborted) log.warn(CHECK_FAILED, { domain, reason: reasonOf(error) });
+    }).finally(() => this.#running.delete(domain));
+    this.#running.set(domain, run);
   }
 
   /**
@@ -318,9 +353,13 @@ export class CertificateOrders implements Disposable {
     if (domain.startsWith("*.") && acme.dnsCommand === undefined) {
       throw new AcmeError("a wildcard needs --acme-dns-command", { type: "unsupported" });
     }
+    this.#doubts.delete(domain);
     const isChecked = isSibling || acme.dnsCommand === undefined;
-    const problem = isChecked ? await this.#dnsProblem(domain, { mustAnswer: isSibling, signal }) : undefined;
-    if (problem !== undefined) throw new AcmeError(problem, { type: isSibling ? UNUSED : MISDIRECTED });
+    const problem = isChecked ? await this.#dnsProblem(domain, { isSibling, signal }) : undefined;
+    if (problem?.isCertain) throw new AcmeError(problem.text, { type: isSibling ? UNUSED : MISDIRECTED });
+    if (problem !== undefined) {
+      this.#doubts.set(domain, { text: problem.text, recheckMs: nowMs() + RECHECK_MS });
+    }
     log.info("ordering a certificate", { domain });
     const needsMajority = core.hasMajority && config.quorum !== "any";
     const next = new CertificateOrder(domain, {
@@ -333,6 +372,7 @@ export class CertificateOrders implements Disposable {
       log,
     });
     await next.complete(previous && await renewalIdOf(previous));
+    this.#doubts.delete(domain);
     this.counters.completed++;
     const { issuer, notBeforeMs, notAfterMs } = certificateRecords.certificate(domain)!;
     this.#note(`"${domain}" has a certificate of ${issuer} until ${new Date(notAfterMs).toISOString()}`);
@@ -354,30 +394,41 @@ export class CertificateOrders implements Disposable {
   }
 
   /**
-   * Checks whether a domain points to this cluster. If not, returns an error message that says how to correct the DNS records. A
-   * failed DNS query is logged and otherwise ignored.
+   * Checks whether a domain points to this cluster, and returns the problem if it does not seem to. A failed
+   * DNS query is logged and otherwise ignored.
    */
   async #dnsProblem(
     domain: string,
+    { isSibling, signal }: { isSibling: boolean; signal: AbortSignal },
+  ): Promise<DomainProblem | undefined> {
+    const { domainNetwork: network, log } = this.#options;
+    // Open the account first, because its failure must fail the order.
+    await this.accounts.open();
+    try {
+      const problem = await this.#checkDomain(domain, { mustAnswer: isSibling, signal });
+      if (!isSibling || problem?.isCertain !== false) return problem;
+      // Nobody has asked for a sibling's certificate. So risk a validation only if the sibling has the addresses
+      // of its target, which the authority has reached.
+      const [own, proven] = await Promise.all(
+        [domain, this.#siblings.get(domain) ?? domain].map((name) => resolveAll(name, { network, signal })),
+      );
+      return { ...problem, isCertain: !own.every((address) => proven.includes(address)) };
+    } catch (error) {
+      signal.throwIfAborted();
+      log.warn(CHECK_FAILED, { domain, reason: reasonOf(error) });
+    }
+  }
+
+  async #checkDomain(
+    domain: string,
     options: { mustAnswer: boolean; signal: AbortSignal },
-  ): Promise<string | undefined> {
-    const { core, domainNetwork, log } = this.#options;
+  ): Promise<DomainProblem | undefined> {
+    const { core, domainNetwork: network, addressesOf } = this.#options;
     const { key } = await this.accounts.open();
     const nodes = core.nodes().filter(({ life, member }) => life === "live" && member !== undefined)
-      .slice(0, SUGGESTED_NODES).map(({ name, member }) => `${name}: ${member!.address.host}`);
+      .map(({ id, name, member }) => ({ name, addresses: [member!.address.host, ...addressesOf(id)] }));
     const path = `/.well-known/acme-challenge/${domainCheckToken(this.accounts.id)}`;
-    try {
-      return await checkDomain(domain, {
-        path,
-        response: key.thumbprint,
-        nodes,
-        network: domainNetwork,
-        ...options,
-      });
-    } catch (error) {
-      options.signal.throwIfAborted();
-      log.warn("cannot check whether a domain points to this cluster", { domain, reason: reasonOf(error) });
-    }
+    return await checkDomain(domain, { path, response: key.thumbprint, nodes, network, ...options });
   }
 
   /** Stores why an order has failed, and when the next attempt is due. */
@@ -387,7 +438,8 @@ export class CertificateOrders implements Disposable {
     const retryAfterMs = error instanceof AcmeError ? error.retryAfterMs : undefined;
     const before = certificateRecords.order(domain);
     const failures = before?.failureKind === kind ? before.failures + 1 : 1;
-    const problem = kind === "unused" ? "" : reasonOf(error);
+    const doubt = kind === "refused" ? this.#doubts.get(domain) : undefined;
+    const problem = kind === "unused" ? "" : [reasonOf(error), ...doubt ? [doubt.text] : []].join(". ");
     const nextAttemptMs = nowMs() + retryDelay(kind, { failures, retryAfterMs });
     await certificateRecords.putOrder(domain, {
       ...before,
@@ -458,12 +510,15 @@ function kindOf(error: unknown): FailureKind {
  */
 export type FailureKind = "dns" | "unused" | "unreachable" | "refused";
 
-/** Exponential backoff by kind of failure. Let's Encrypt allows five failed validations of a name per hour. */
+/**
+ * Exponential backoff by kind of failure. Let's Encrypt allows five failed validations of a name per hour. It also
+ * pauses a name after many consecutive failures, of which it forgives one per day.
+ */
 export const RETRIES: Readonly<Record<FailureKind, { firstMs: number; factor: number; maxMs: number }>> = {
   dns: { firstMs: 10_000, factor: 1.5, maxMs: 600_000 },
   unused: { firstMs: 60_000, factor: 3, maxMs: 43_200_000 },
   unreachable: { firstMs: 15_000, factor: 2, maxMs: 600_000 },
-  refused: { firstMs: 60_000, factor: 3, maxMs: 21_600_000 },
+  refused: { firstMs: 60_000, factor: 3, maxMs: 86_400_000 },
 };
 
 /**

@@ -6,6 +6,7 @@ import {
   MINORITY_RENEWAL_MS,
   MISDATED_RETRY_MS,
   orderRank,
+  RECHECK_MS,
   RETRIES,
   TAKEOVER_MS,
 } from "./certificate_orders.ts";
@@ -266,6 +267,51 @@ Deno.test("a domain that leads elsewhere gets no order, but a note on what to ch
   lab.response = `HTTP/1.1 200 OK\r\n\r\n${records.thumbprints().values().next().value}`;
   await lab.after(RETRIES.dns.maxMs);
   assert.deepEqual(lab.authority.issued, { "a.test": 1 });
+});
+
+const ROUTER_PAGE = "HTTP/1.1 403 Forbidden\r\n\r\n";
+
+Deno.test("behind a router that answers by itself, the authority decides", async () => {
+  const lab = await Lab.start(1);
+  lab.nodeAddresses = ["192.168.1.10", "2001:db8::10"];
+  lab.response = ROUTER_PAGE;
+  lab.siblings.set("www.a.test", "a.test").set("www.b.test", "b.test");
+  lab.addressesByDomain.set("www.b.test", ["198.51.100.1"]).set("c.test", []);
+  const domains = ["a.test", "b.test", "c.test"];
+  await lab.settle(domains);
+  await lab.settle(domains);
+  assert.deepEqual(lab.authority.issued, { "a.test": 1, "b.test": 1, "www.a.test": 1 });
+  const { problem } = lab.nodes[0].records.order("c.test")!;
+  assert.match(problem, /create an A record with the public address of the router .* to a node \(n1\)$/);
+});
+
+Deno.test("a node's public address is suggested, although the nodes gossip privately", async () => {
+  const lab = await Lab.start(1);
+  lab.nodeAddresses = ["10.0.0.1", "203.0.113.5"];
+  lab.response = ROUTER_PAGE;
+  await lab.settle();
+  assert.match(lab.nodes[0].notes[0], /not this cluster.* of a node \(n1: 203\.0\.113\.5\)$/);
+  assert.equal(lab.authority.orders.length, 0);
+});
+
+Deno.test("failed validations back off to a day, until the domain's check passes", async () => {
+  const lab = await Lab.start(1);
+  const { authority, nodes: [{ records }] } = lab;
+  lab.nodeAddresses = ["192.168.1.10"];
+  lab.response = ROUTER_PAGE;
+  authority.readChallenge = () => "<html>";
+  await lab.settle();
+  assert.match(records.order("a.test")!.problem, /^no response for a\.test\. .* address of the router/);
+  for (let day = 0; day < 7; day++) await lab.after(DAY_MS);
+  assert.equal(records.order("a.test")!.nextAttemptMs, BigInt(lab.nowMs + DAY_MS));
+  await lab.after(RECHECK_MS);
+  assert.equal(authority.orders.length, 8);
+
+  authority.readChallenge = undefined;
+  lab.response = `HTTP/1.1 200 OK\r\n\r\n${records.thumbprints().values().next().value}`;
+  await lab.after(RECHECK_MS);
+  await lab.settle();
+  assert.deepEqual(authority.issued, { "a.test": 1 });
 });
 
 Deno.test("a load balancer in front of the cluster may redirect to HTTPS", async () => {

@@ -1,6 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { proxySettingsOf } from "../../../runtime/lib/proxy_settings.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
+import { isPrivateAddress } from "../../../runtime/network/private_address.ts";
 import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 
 /** Timeout of the request to each address of a domain, milliseconds. */
@@ -9,11 +10,15 @@ const PROBE_MS = 5_000;
 const MAX_ADDRESSES = 16;
 /** Maximum number of bytes that are read from the response to a domain check. */
 const MAX_RESPONSE_BYTES = 8_192;
+/** Maximum number of nodes that an error message suggests for a domain's DNS records. */
+const SUGGESTED_NODES = 3;
+
+type RecordType = "A" | "AAAA";
 
 /** Network access of {@linkcode checkDomain}; replaced in tests. */
 export interface DomainNetwork {
   /** Resolves a name to its addresses. Returns an empty array if the name does not exist, and throws if the DNS query fails. */
-  resolve: (name: string, type: "A" | "AAAA", signal: AbortSignal) => Promise<string[]>;
+  resolve: (name: string, type: RecordType, signal: AbortSignal) => Promise<string[]>;
   connect: (hostname: string, signal: AbortSignal) => Promise<Deno.Conn>;
   fetch: (url: string, init: RequestInit) => Promise<Response>;
   /** Reports whether `fetch` sends plain HTTP through a proxy; false by default. */
@@ -42,8 +47,7 @@ export interface DomainCheckOptions {
    */
   path: string;
   response: string;
-  /** Names and addresses of nodes that the error message suggests for DNS records, such as "n1: 203.0.113.10". */
-  nodes: readonly string[];
+  nodes: readonly NodeAddresses[];
   network: DomainNetwork;
   /**
    * Whether the check that the domain points to this cluster fails if none of the domain's addresses
@@ -53,29 +57,91 @@ export interface DomainCheckOptions {
   signal: AbortSignal;
 }
 
+/** A live node, with all its IP addresses. */
+export interface NodeAddresses {
+  name: string;
+  addresses: readonly string[];
+}
+
+/** Why a domain does not seem to point to this cluster. */
+export interface DomainProblem {
+  /** The problem and its remedy. */
+  text: string;
+  /**
+   * False if a certificate authority may reach the cluster all the same. A home router can answer requests from
+   * its LAN with its own page, and forward only those from outside.
+   */
+  isCertain: boolean;
+}
+
 /**
- * Checks whether a domain points to this cluster. If not, returns an error message that says how to correct the DNS records.
+ * Checks whether a domain points to this cluster, and returns the problem if it does not seem to.
  * Addresses that do not respond are ignored, because the NAT in front of a node may not support hairpinning. With `mustAnswer`, at
  * least one address must respond.
  */
-export async function checkDomain(name: string, options: DomainCheckOptions): Promise<string | undefined> {
-  const { nodes, network, mustAnswer, signal } = options;
-  const [ipv4, ipv6] = await Promise.all(
-    (["A", "AAAA"] as const).map((type) => network.resolve(name, type, signal)),
-  );
-  const target = `the public address of a node (${nodes.join(", ")})`;
-  if (ipv4.length + ipv6.length === 0) {
+export async function checkDomain(
+  name: string,
+  options: DomainCheckOptions,
+): Promise<DomainProblem | undefined> {
+  const { nodes, network, mustAnswer } = options;
+  const addresses = await resolveAll(name, options);
+  if (addresses.length === 0) {
     if (network.hasProxy?.() && await answersByProxy(name, options)) return undefined;
-    return `${name} has no address: create an A record with ${target}`;
+    return {
+      text: `${name} has no address: create an A record with ${targetOf(nodes, "A")}`,
+      isCertain: true,
+    };
   }
-  const addresses = [...ipv4, ...ipv6].slice(0, MAX_ADDRESSES);
   const leadsHere = await Promise.all(addresses.map((address) => answers(name, { ...options, address })));
   const wrong = addresses.filter((_, i) => leadsHere[i] === false);
-  if (wrong.length === 0 && mustAnswer && !leadsHere.includes(true)) return `${name} does not respond`;
-  if (wrong.length === 0) return undefined;
-  const type = wrong.every((address) => address.includes(":")) ? "AAAA" : "A";
-  return `${name} points to ${wrong.join(" and ")}, which is not this cluster: remove the ${type} record, ` +
-    `or change it to ${target}`;
+  const hasPublicNode = (address: string) => publicNodes(nodes, typeOf(address)).length > 0;
+  if (wrong.length === 0) {
+    if (!mustAnswer || leadsHere.includes(true)) return undefined;
+    return { text: `${name} does not respond`, isCertain: addresses.every(hasPublicNode) };
+  }
+  // Judge each IP version by itself, because nodes behind a router's NAT often have public IPv6 addresses.
+  const foreign = wrong.filter(hasPublicNode);
+  const type = (foreign.length > 0 ? foreign : wrong).some((each) => typeOf(each) === "A") ? "A" : "AAAA";
+  if (foreign.length === 0) {
+    const text = `${name} points to ${wrong.join(" and ")}, where another server responds to the nodes: ` +
+      `check that the ${type} record has ${targetOf(nodes, type)}`;
+    return { text, isCertain: false };
+  }
+  const text = `${name} points to ${foreign.join(" and ")}, which is not this cluster: ` +
+    `remove the ${type} record, or change it to ${targetOf(nodes, type)}`;
+  return { text, isCertain: true };
+}
+
+/** Returns the IPv4 and IPv6 addresses of a name. Throws if a DNS query fails. */
+export async function resolveAll(
+  name: string,
+  { network, signal }: Pick<DomainCheckOptions, "network" | "signal">,
+): Promise<string[]> {
+  const found = await Promise.all(
+    (["A", "AAAA"] as const).map((type) => network.resolve(name, type, signal)),
+  );
+  return found.flat().slice(0, MAX_ADDRESSES);
+}
+
+/** Describes the address that belongs into a DNS record. Never suggests a private address for it. */
+function targetOf(nodes: readonly NodeAddresses[], type: RecordType): string {
+  const listed = (texts: string[]) => texts.slice(0, SUGGESTED_NODES).join(", ");
+  const reachable = publicNodes(nodes, type);
+  if (reachable.length > 0) return `the public address of a node (${listed(reachable)})`;
+  const names = listed(nodes.map(({ name }) => name));
+  return `the public address of the router or load balancer that forwards the ports 80 and 443 to a node (${names})`;
+}
+
+/** Returns the nodes that have a public address for a type of record, each as in "n1: 203.0.113.10". */
+function publicNodes(nodes: readonly NodeAddresses[], type: RecordType): string[] {
+  return nodes.flatMap(({ name, addresses }) => {
+    const address = addresses.find((each) => typeOf(each) === type && !isPrivateAddress(each));
+    return address === undefined ? [] : `${name}: ${address}`;
+  });
+}
+
+function typeOf(address: string): RecordType {
+  return address.includes(":") ? "AAAA" : "A";
 }
 
 /**

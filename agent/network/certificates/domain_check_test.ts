@@ -20,6 +20,6 @@ Deno.test("a domain that only the proxy resolves is checked through it", async (
     });
   };
   assert.equal(await check(true, "ours"), undefined);
-  assert.match((await check(true, "theirs"))!, /has no address/);
-  assert.match((await check(false, "ours"))!, /has no address/);
+  assert.match((await check(true, "theirs"))!.text, /has no address/);
+  assert.match((await check(false, "ours"))!.text, /has no address/);
 });

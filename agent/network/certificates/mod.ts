@@ -37,6 +37,7 @@ import { DomainRoutes, siblingsOf } from "./domain_routes.ts";
 import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
+import { addressesOfMember } from "../member_addresses.ts";
 import { publishedDomains } from "../../spec/domain.ts";
 import { allDomainsOf } from "../../spec/routing.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
@@ -178,6 +179,7 @@ export class Certificates implements Feature {
         replicate: (record, { needsMajority }) =>
           replicate(record, { parts: { core, network, signal, log }, needsMajority }),
         domainNetwork,
+        addressesOf: (id) => addressesOfMember(this.#options.records, id),
         events,
         nowMs,
         signal,

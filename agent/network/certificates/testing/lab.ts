@@ -40,6 +40,10 @@ export class Lab {
   readonly nodes: LabNode[] = [];
   /** Simulated partitions: each node can reach only the nodes of its own group. */
   groups: string[][] = [];
+  /** IP addresses of each node. The nodes gossip on the first. */
+  nodeAddresses: string[] = ["192.0.2.9"];
+  /** IP addresses of single domains, in place of {@linkcode addresses}. */
+  readonly addressesByDomain = new Map<string, string[]>();
   /** IP addresses to which all domains resolve. */
   addresses: string[] = ["192.0.2.1"];
   /**
@@ -120,7 +124,7 @@ export class Lab {
         life: "live",
         member: {
           tags: { "acme": "1", ...this.acme.dnsCommand && { "acme-dns": "1" } },
-          address: { host: "192.0.2.9" },
+          address: { host: this.nodeAddresses[0] },
         },
       });
     const hasMajority = () => this.#groupOf(id).length * 2 > this.nodes.length;
@@ -158,13 +162,15 @@ export class Lab {
         await Promise.all(group.map((each) => each.records.known(key, { counter: version.counter, signal })));
       },
       domainNetwork: {
-        resolve: (_name, type) => Promise.resolve(type === "A" ? this.addresses : []),
+        resolve: (name, type) =>
+          Promise.resolve(type === "A" ? this.addressesByDomain.get(name) ?? this.addresses : []),
         connect: () => this.#connect(),
         fetch: () =>
           this.secureResponse === undefined
             ? Promise.reject(new TypeError("connection refused"))
             : Promise.resolve(new Response(this.secureResponse)),
       },
+      addressesOf: () => this.nodeAddresses,
       events: { emit: (_node, event) => void (event?.case === "note" && notes.push(event.value)) },
       nowMs: () => this.nowMs,
       signal,
