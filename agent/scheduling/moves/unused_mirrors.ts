@@ -46,9 +46,9 @@ export class UnusedMirrors {
     const { manager, groups } = this.#options;
     // A workload that stays also needs the volumes of the services that must run beside it.
     const needed = new Set(
-      manager.list().flatMap(({ record: { request } }) =>
-        request.replica === undefined ? [] : groups.ofWorkload(requestedVolumes(request), request.replica)
-      ).map(({ name }) => name),
+      manager.list().filter(({ record }) => record.outcome === undefined)
+        .flatMap(({ record: { request } }) => groups.ofWorkload(requestedVolumes(request), request.replica))
+        .map(({ name }) => name),
     );
     const unused = names.filter((name) => !needed.has(name)).flatMap((name) => groups.own(name) ?? [])
       .filter(isMirrored);
