@@ -25,7 +25,7 @@ import { Ingress, type IngressOptions } from "./ingress/mod.ts";
 import { openPortAccess } from "./ports/access/mod.ts";
 import type { PortAccessRecorder } from "./ports/access/recorder.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
-import { MemberAddresses } from "./member_addresses.ts";
+import { addressesOfMember, MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 /**
@@ -155,6 +155,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       syncRoutes: () => manager.syncRoutes(),
       locks,
       domainNetwork,
+      addressesOf: (id) => addressesOfMember(records, id),
       nowMs: scheduleClock,
       registry,
       log,

@@ -37,7 +37,6 @@ import { DomainRoutes, siblingsOf } from "./domain_routes.ts";
 import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
-import { addressesOfMember } from "../member_addresses.ts";
 import { publishedDomains } from "../../spec/domain.ts";
 import { allDomainsOf } from "../../spec/routing.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
@@ -54,6 +53,8 @@ export interface CertificatesOptions {
   syncRoutes: () => Promise<unknown>;
   locks: ConstructorParameters<typeof CertificateOrders>[0]["locks"];
   domainNetwork: DomainNetwork;
+  /** Returns the IP addresses that a member has published. */
+  addressesOf: (nodeId: string) => readonly string[];
   nowMs: () => number;
   registry: Registry;
   log: Log;
@@ -179,7 +180,7 @@ export class Certificates implements Feature {
         replicate: (record, { needsMajority }) =>
           replicate(record, { parts: { core, network, signal, log }, needsMajority }),
         domainNetwork,
-        addressesOf: (id) => addressesOfMember(this.#options.records, id),
+        addressesOf: this.#options.addressesOf,
         events,
         nowMs,
         signal,
