@@ -8,6 +8,8 @@ import { lightModule } from "../runtime/deno/light_modules.ts";
 
 /** The commands of everyday.ts. tools/launcher.sh names them too. */
 const EVERYDAY = ["list", "ps", "logs", "exec"];
+/** The module for which everyday.js has a substitute (runtime/deno/light_decoder.ts). */
+const DECODER = "@exodus/bytes/encoding-lite.js";
 
 // The bundler leaves an import of a computed URL as it is.
 const load = (file: string) => import(new URL(file, import.meta.url).href);
@@ -18,9 +20,10 @@ const [word = ""] = Deno.args;
 // import never returns.
 if (word === "proxy-process") await load("proxy.js");
 if (EVERYDAY.includes(word)) {
+  const { default: program, decoder } = await load("everyday.js");
   const { main } = runCommonJs<typeof import("./everyday.ts")>(
-    (await load("everyday.js")).default,
-    lightModule,
+    program,
+    (id) => id === DECODER ? runCommonJs(decoder, lightModule) : lightModule(id),
   );
   Deno.exit(await main(async () => (await script()).settingNames()));
 }

@@ -7,7 +7,7 @@ const SPY = `const real = process;
 Object.defineProperty(globalThis, "process", {
   value: { env: real.env, getBuiltinModule: (id) => (console.error("loaded", id), real.getBuiltinModule(id)) },
 });
-for (const name of ["setTimeout", "clearTimeout", "setInterval", "fetch"]) {
+for (const name of ["setTimeout", "clearTimeout", "setInterval", "fetch", "Buffer"]) {
   const value = globalThis[name];
   Object.defineProperty(globalThis, name, { get: () => (console.error("used", name), value) });
 }`;

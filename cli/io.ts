@@ -3,6 +3,7 @@ import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
 import { reenterDirectory, workingDirectoryPath } from "../runtime/lib/processes.ts";
+import { decodeText } from "../runtime/lib/text_files/decode.ts";
 import { portOwners, type ServerAddress } from "./client/port_owners.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
@@ -49,6 +50,7 @@ export interface Io {
    * running. Returns a function that cancels it.
    */
   startTimer?(ms: number, action: () => void): () => void;
+  /** Reads a file with {@linkcode decodeText}. */
   readTextFile(path: string): string;
   /** Whether a file is locked exclusively through another file descriptor; see flock(2). */
   isLocked(path: string): boolean;
@@ -114,7 +116,7 @@ export function denoIo(): Io {
     },
     sleep,
     startDetached: async (args) => (await import("./detached.ts")).startDetached(args),
-    readTextFile: (path) => new TextDecoder("utf-8", { fatal: true }).decode(Deno.readFileSync(path)),
+    readTextFile: (path) => decodeText(Deno.readFileSync(path)),
     isLocked(path) {
       using file = Deno.openSync(path);
       return !file.tryLockSync(false);

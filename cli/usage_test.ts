@@ -101,7 +101,7 @@ Deno.test("errors in a configuration file name file and key", async () => {
       ["insecure = 5", /\/c\.toml: insecure: "5" is neither true nor false/],
       ["data-dir = [1, 2]", /\/c\.toml: data-dir: takes one value/],
       ["tag = { a = 1 }", /\/c\.toml: tag: takes a string/],
-      ["= 1", /Cannot read the configuration "\/c\.toml"/],
+      ["= 1", /\/c\.toml:1: Invalid TOML/],
       ['log-level = "loud"', /\/c\.toml: log-level: /],
     ] as [string, RegExp][]
   ) {

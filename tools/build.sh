@@ -69,7 +69,7 @@ bundle() {
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
       bundle_script cli/mod.ts >"$dir/agent.script" &&
       bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
-      { printf 'export default ' && bundle_script cli/everyday.ts; } >"$dir/everyday.js" &&
+      bundle_everyday >"$dir/everyday.js" &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
   } >"$work/log" 2>&1 || {
@@ -77,6 +77,12 @@ bundle() {
     die "cannot bundle"
   }
   cp agent/api/dashboard/dashboard.{html,css,svg} "$dir"
+}
+
+# Prints the everyday commands, and the substitute for their text decoder.
+bundle_everyday() {
+  printf 'export default ' && bundle_script cli/everyday.ts --external @exodus/bytes/encoding-lite.js &&
+    printf 'export const decoder = ' && platform_of_bundle=browser bundle_script runtime/deno/light_decoder.ts
 }
 
 # Prints a program as a function with the parameters of a CommonJS module. Its caller can then load Node's modules lazily.
@@ -87,7 +93,7 @@ bundle_script() {
 # Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.
 # Its syntax is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
 bundle_code() {
-  deno bundle --frozen --quiet --platform deno -o "$work/code.js" "$@" >&2 &&
+  deno bundle --frozen --quiet --platform "${platform_of_bundle:-deno}" -o "$work/code.js" "$@" >&2 &&
     sed -E '/^var .* = __(esm|commonJS)\(\{$/ { n; s/"[^"]*"/load/ }' "$work/code.js" |
     "$esbuild" --minify-whitespace --legal-comments=none --log-level=error && rm "$work/code.js"
 }

@@ -1,6 +1,7 @@
 import { createHash, timingSafeEqual } from "node:crypto";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
+import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 
 /** Name of the token file in the data directory. */
 export const TOKEN_FILE = "token";
@@ -52,7 +53,7 @@ async function readToken(path: string): Promise<string | undefined> {
     if (mode !== null && (mode & 0o077) !== 0) {
       throw new Error("other users can read it; its mode must be 0600");
     }
-    text = (await Deno.readTextFile(path)).trim();
+    text = decodeText(await Deno.readFile(path)).trim();
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return undefined;
     throw error;

@@ -105,7 +105,7 @@ function parseEmail(text: string): string {
 }
 
 function parseAccountBinding(text: string): string {
-  const { kid, key } = accountBindingOf(text);
+  const { kid, key } = accountBindingOf(text.trim());
   return `${kid}:${key}`;
 }
 

@@ -20,6 +20,7 @@ import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
+import { bareToken, normalizePem } from "../../runtime/lib/text_files/credentials.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import { describeTarget, Failover, NoNodeError } from "./failover.ts";
 import type { Http2Api } from "./http2_api.ts";
@@ -348,7 +349,7 @@ function addHeaders(headers: () => Record<string, string>): Interceptor {
 
 function tokenFromFile(dataDir: string, io: Io): string | undefined {
   try {
-    const token = io.readTextFile(`${dataDir}/${TOKEN_FILE}`).trim();
+    const token = bareToken(io.readTextFile(`${dataDir}/${TOKEN_FILE}`));
     return token === "" ? undefined : token;
   } catch (error) {
     // Proceed without a token. If the agent requires one, the error explains how to provide it.
@@ -376,7 +377,7 @@ function localPin(dataDir: string, io: Io): string | undefined {
 
 function readCa(path: string, io: Io): string {
   try {
-    return io.readTextFile(path);
+    return normalizePem(io.readTextFile(path));
   } catch (error) {
     throw new UsageError(`--api-ca: cannot read "${path}": ${(error as Error).message}`, { cause: error });
   }

@@ -26,7 +26,7 @@ Deno.test("files that are too large, too deep, or no YAML are refused", async ()
     const [content, reason] of [
       [`${SERVICE}    command: ${"x".repeat(10 << 20)}`, `it has more than ${MAX_FILE_BYTES} bytes`],
       [`${SERVICE}    command: ${"[".repeat(20_000)}`, "it is nested too deeply"],
-      [new Uint8Array(1000).map((_, index) => index * 37), "it is not UTF-8 text"],
+      [new Uint8Array(1000).map((_, index) => index * 37), "the file has a NUL character"],
       ["<html><body>", "it must be a mapping with the key services"],
       ["a: [", "Cannot parse the file as YAML"],
     ] as const

@@ -1,4 +1,5 @@
 import { basename, dirname, resolve } from "node:path";
+import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 import { isOwnVariable } from "../options/settings.ts";
 import { printable } from "../output/mod.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
@@ -137,7 +138,7 @@ export function readDockerfiles({ dockerfile, inputs = [] }: ImageBuild): string
     .flatMap(({ resolved }) => {
       try {
         using file = openPath(resolved);
-        return file.stat.isFile ? new TextDecoder().decode(file.read(MAX_FILE_BYTES)) : [];
+        return file.stat.isFile ? decodeText(file.read(MAX_FILE_BYTES)) : [];
       } catch {
         return [];
       }

@@ -1,4 +1,5 @@
 import { basename, dirname, join, resolve } from "node:path";
+import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import type { FileAccess } from "../../agent/scheduling/apps/home_node/path_contents.ts";
@@ -137,7 +138,7 @@ export class AccessCollector {
   }
 
   /**
-   * Reads a Compose file or variable file as UTF-8 text, through {@linkcode read}. Throws {@linkcode
+   * Reads a Compose file or variable file as text, through {@linkcode read}. Throws {@linkcode
    * UsageError}, whose message uses `shown` as the file's name.
    */
   readText(path: string, shown: string): string {
@@ -167,13 +168,5 @@ export function realPath(path: string): string {
     return Deno.realPathSync(path);
   } catch {
     return join(realPath(dirname(path)), basename(path)); // The path cannot be resolved, so resolve only its parent. Any error is reported later, when the path is opened.
-  }
-}
-
-function decodeText(data: Uint8Array): string {
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(data);
-  } catch (cause) {
-    throw new Error("it is not UTF-8 text", { cause });
   }
 }

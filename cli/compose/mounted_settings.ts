@@ -1,6 +1,7 @@
 /** Reads the configuration files that a service mounts from its project, so that they can be searched. */
 
 import { basename } from "node:path";
+import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 import { openPath, resolvePath } from "../../runtime/files/resolved_paths.ts";
 
 /** Maximum number of files and directories that are opened per mount. The search is breadth-first. */
@@ -31,7 +32,7 @@ export function mountedSettings(root: string): Setting[] {
       using opened = openPath({ realPath: path });
       const { isDirectory, isFile, size } = opened.stat;
       if (isFile && size <= MAX_FILE_BYTES && CONFIGURATION.test(basename(path))) {
-        const text = new TextDecoder().decode(opened.read(MAX_FILE_BYTES));
+        const text = decodeText(opened.read(MAX_FILE_BYTES));
         settings.push({ path, text: text.replace(COMMENT, "") });
       }
       for (const { name } of isDirectory ? Deno.readDirSync(opened.path) : []) {

@@ -7,6 +7,7 @@
 import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
 import { isPin } from "../../agent/api/tls/key_pin.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
+import { bareToken } from "../../runtime/lib/text_files/credentials.ts";
 import { UsageError } from "../exit.ts";
 import { parseHostPort } from "../parse/host_port.ts";
 import { parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
@@ -208,17 +209,18 @@ export function apiPinOption() {
     "--api-pin <pin>",
     "trust the agent's self-signed certificate if it has this public key hash, which `node info` prints on that node",
     (text) => {
-      if (!isPin(text)) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
-      return text;
+      if (!isPin(text.trim())) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
+      return text.trim();
     },
   );
 }
 
 /** `--token`: API token. */
 export function tokenOption() {
-  return new Option(
+  return parsed(
     "--token <token>",
     "API token; set HYPERCORE_TOKEN instead to keep it out of the process list",
+    bareToken,
   );
 }
 

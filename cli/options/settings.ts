@@ -1,5 +1,7 @@
 import { parseEnv } from "node:util";
 import type { CommandUnknownOpts, Option } from "@commander-js/extra-typings";
+import { withoutLineEnd } from "../../runtime/lib/text_files/credentials.ts";
+import { LineError, withLineFeeds } from "../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
@@ -36,7 +38,7 @@ export async function applySettings(
   // For `--stop-workloads` and `--release-folders`, read the installed agent's settings file. An operator
   // runs these by hand, without the environment of the systemd service.
   const ofService = stopWorkloads || releaseFolders ? installedSettings(io) : {};
-  const env = (name: string) => io.env(name) ?? ofService[name];
+  const env = (name: string) => withoutLineEnd(io.env(name) ?? ofService[name] ?? "") || undefined;
   const path = typeof config === "string" ? config : env(envName("config"));
   const file = path === undefined ? {} : await readConfigFile(path, await settingNames(), io);
   const isClient = command.name() !== "agent";
@@ -49,7 +51,7 @@ export async function applySettings(
     // unprotected.
     if (guardFolders && flag !== "data-dir") continue;
     const fromEnv = env(envName(flag));
-    if (fromEnv !== undefined && fromEnv !== "") {
+    if (fromEnv !== undefined) {
       const texts = option.variadic || isRepeatable(option) ? splitList(flag, fromEnv) : [fromEnv];
       setValue(command, option, texts, envName(flag), "env");
     } else if (flag in file) {
@@ -89,7 +91,7 @@ function inheritContext(command: CommandUnknownOpts): void {
 /** Returns the environment variables in {@linkcode SETTINGS_PATH}; none if the file does not exist or cannot be read. */
 export function installedSettings(io: Io): Record<string, string | undefined> {
   try {
-    return parseEnv(io.readTextFile(SETTINGS_PATH));
+    return parseEnv(withLineFeeds(io.readTextFile(SETTINGS_PATH)));
   } catch {
     return {};
   }
@@ -192,18 +194,27 @@ async function readConfigFile(
   known: ReadonlySet<string>,
   io: Io,
 ): Promise<Record<string, unknown>> {
-  const { parse } = await import("smol-toml");
-  let file: Record<string, unknown>;
+  let text: string;
   try {
-    file = parse(io.readTextFile(path));
-  } catch (error) {
-    const reason = error instanceof Error ? error.message.split("\n")[0] : String(error);
-    throw new UsageError(`Cannot read the configuration "${path}": ${reason}`, { cause: error });
+    text = io.readTextFile(path);
+  } catch (cause) {
+    throw new UsageError(`Cannot read the configuration "${path}": ${(cause as Error).message}`, { cause });
   }
+  const file = await parseConfigFile(text, path);
   for (const key of Object.keys(file)) {
     if (!known.has(key)) throw new UsageError(`${path}: unknown key "${key}"`);
   }
   return file;
+}
+
+/** Parses the TOML of a configuration file. Throws {@linkcode UsageError} with the path and the line. */
+export async function parseConfigFile(text: string, path: string): Promise<Record<string, unknown>> {
+  const { parseToml } = await import("../../runtime/lib/text_files/toml.ts");
+  try {
+    return parseToml(text);
+  } catch (cause) {
+    throw cause instanceof LineError ? new UsageError(cause.messageIn(path), { cause }) : cause;
+  }
 }
 
 function textsOf(value: unknown, where: string): string[] {

@@ -220,3 +220,9 @@ Deno.test("an address to advertise is an IP address, with or without a port", ()
     assert.throws(() => parseAdvertiseAddress(text), Error, text);
   }
 });
+
+Deno.test("sizes may have the units of Kubernetes", () => {
+  assert.deepEqual(["512Ki", "512Mi", "1.5 Gi"].map(parseBytes), [2 ** 19, 2 ** 29, 1.5 * 2 ** 30]);
+  assert.deepEqual(["512Mi", "2gi", "2 GiB"].map(parseMemoryMib), [512, 2048, 2048]);
+  assert.throws(() => parseBytes("512i"), /is not a size/);
+});

@@ -91,9 +91,9 @@ export function parseMilliCpus(text: string): number {
   return Math.round(cpus * 1000);
 }
 
-/** Parses a memory size, such as `512` (MiB), `512m`, `2g` or `1.5GiB`. Returns MiB. */
+/** Parses a memory size, such as `512` (MiB), `512m`, `512Mi`, `2g` or `1.5GiB`. Returns MiB. */
 export function parseMemoryMib(text: string): number {
-  const match = /^([0-9]{1,9}(?:\.[0-9]{1,3})?)([kmgt]?)(i?b)?$/i.exec(text.trim());
+  const match = /^([0-9]{1,9}(?:\.[0-9]{1,3})?) ?([kmgt]?)(i?b|(?<=[kmgt])i)?$/i.exec(text.trim());
   const factor = match === null
     ? NaN
     : { "": 1, k: 1 / 1024, m: 1, g: 1024, t: MEBIBYTE }[match[2].toLowerCase()]!;
@@ -148,9 +148,9 @@ export function parseInteger(text: string, min: number, max: number): number {
   return value;
 }
 
-/** Parses a size, such as `10485760`, `10m` or `1.5GiB`. Returns bytes. */
+/** Parses a size, such as `10485760`, `10m`, `10Mi` or `1.5GiB`. Returns bytes. */
 export function parseBytes(text: string): number {
-  const match = /^([0-9]{1,15}(?:\.[0-9]{1,3})?) ?([kmgt]?)(i?b)?$/i.exec(text.trim());
+  const match = /^([0-9]{1,15}(?:\.[0-9]{1,3})?) ?([kmgt]?)(i?b|(?<=[kmgt])i)?$/i.exec(text.trim());
   const power = match === null ? NaN : ["", "k", "m", "g", "t"].indexOf(match[2].toLowerCase());
   const bytes = match === null ? NaN : Math.floor(Number(match[1]) * 1024 ** power);
   if (!Number.isSafeInteger(bytes) || bytes < 1) {

@@ -1,5 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import tls from "node:tls";
+import { normalizePem } from "../lib/text_files/credentials.ts";
+import { decodeText } from "../lib/text_files/decode.ts";
 
 /**
  * Environment variable that selects the stores of root certificates that Deno trusts. Deno reads it when the
@@ -42,7 +44,8 @@ export function trustMachineAuthorities(): void {
 export function machineAuthorities(): string[] {
   const files = (Deno.env.get(DIRECTORIES)?.split(":") ?? [])
     .flatMap((dir) => orNone(() => Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`)));
-  const found = new Set(files.flatMap((path) => orNone(() => Deno.readTextFileSync(path).match(PEM) ?? [])));
+  const read = (path: string) => normalizePem(decodeText(Deno.readFileSync(path))).match(PEM) ?? [];
+  const found = new Set(files.flatMap((path) => orNone(() => read(path))));
   return [
     ...orNone(() => tls.getCACertificates("system")),
     ...[...found].flatMap((text) => orNone(() => [new X509Certificate(text).toString()])),

@@ -1,5 +1,6 @@
 import type { DeviceRequest } from "../engine.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { decodeText } from "../lib/text_files/decode.ts";
 import type { SpecHook, SpecMount } from "./spec.ts";
 
 /** Standard directories of Container Device Interface (CDI) specifications. Later directories take precedence. */
@@ -127,7 +128,7 @@ async function readSpec(path: string): Promise<CdiSpec> {
       throw new Error(`it has more than ${MAX_CDI_BYTES} bytes`);
     }
     const { parseYaml } = await import("./yaml.ts");
-    return parseYaml(await Deno.readTextFile(path), coerce, { merge: true }) ?? {};
+    return parseYaml(decodeText(await Deno.readFile(path)), coerce, { merge: true }) ?? {};
   } catch (error) {
     throw new RuntimeError("failed", `Cannot read CDI specification "${path}": ${reasonOf(error)}`, {
       cause: error,

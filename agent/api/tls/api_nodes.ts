@@ -3,6 +3,8 @@
 import { X509Certificate } from "node:crypto";
 import type { Interceptor } from "@connectrpc/connect";
 import { formatHostPort, isLoopback } from "../../../runtime/lib/hosts.ts";
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
+import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { HostPort } from "../../config.ts";
@@ -43,7 +45,8 @@ function apiNodes(nodes: readonly NodeSummary[]): ApiNode[] {
 
 /** Returns a host name of a certificate, or else an IPv4 address; empty if it has neither. */
 async function certificateName(certFile: string): Promise<string> {
-  const names = new X509Certificate(await Deno.readTextFile(certFile)).subjectAltName ?? "";
+  const pem = normalizePem(decodeText(await Deno.readFile(certFile)));
+  const names = new X509Certificate(pem).subjectAltName ?? "";
   const match = /DNS:(?!localhost\b)([\w.-]+)(?:,|$)/.exec(names) ??
     /IP Address:(?!127\.)([\d.]+)(?:,|$)/.exec(names);
   return match?.[1] ?? "";

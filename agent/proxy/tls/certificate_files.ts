@@ -1,3 +1,5 @@
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
+import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
 import type { Proxy, ProxyOptions } from "../types.ts";
 
@@ -103,7 +105,7 @@ export class CertificateFiles implements Disposable {
 async function read({ certFile, keyFile }: CertificateOptions): Promise<KeyPair> {
   const text = async (file: string) => {
     try {
-      return await Deno.readTextFile(file);
+      return normalizePem(decodeText(await Deno.readFile(file)));
     } catch (cause) {
       throw new Error(`Cannot read the proxy certificate "${file}": ${(cause as Error).message}`, { cause });
     }

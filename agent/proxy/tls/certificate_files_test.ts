@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { savedForms } from "../../../runtime/lib/text_files/testing.ts";
 import { CertificateFiles } from "./certificate_files.ts";
 import { writeCertificate } from "../testing/certificate.ts";
 
@@ -52,4 +53,18 @@ Deno.test("a new certificate is checked again if the check has failed for a temp
   assert.match(await refused.promise, /too many open files/);
   Deno.listenTls = listenTls;
   await changed.promise;
+});
+
+Deno.test("a certificate and its key are read however they are saved", async () => {
+  const dir = await Deno.makeTempDir();
+  await using undo = new AsyncDisposableStack();
+  undo.defer(() => Deno.remove(dir, { recursive: true }));
+  const { certFile, keyFile } = await writeCertificate(dir, "first");
+  const pair = { cert: await Deno.readTextFile(certFile), key: await Deno.readTextFile(keyFile) };
+  for (const [index, [form, content]] of savedForms(pair.cert).entries()) {
+    await Deno.writeFile(certFile, content);
+    await Deno.writeFile(keyFile, savedForms(pair.key)[index][1]);
+    using files = await CertificateFiles.open({ certFile, keyFile, onChange() {}, onRefused() {} });
+    assert.deepEqual(files.pair, pair, form);
+  }
 });

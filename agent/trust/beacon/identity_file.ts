@@ -2,6 +2,8 @@ import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import { parseCanonical } from "../../../runtime/lib/json.ts";
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
+import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import {
   type NodeIdentity,
   nodeIdOf,
@@ -179,7 +181,7 @@ export async function readIdentity(path: string): Promise<FileIdentity | undefin
   if ((info.mode! & 0o077) !== 0) throw new Error("other users can read it; its mode must be 0600");
   if (info.uid !== Deno.uid() && info.uid !== 0) throw new Error("it belongs to another user");
   if (info.size > MAX_IDENTITY_BYTES) throw new Error(`it is larger than ${MAX_IDENTITY_BYTES} bytes`);
-  return FileIdentity.parse(await new Response(file.readable).text());
+  return FileIdentity.parse(normalizePem(decodeText(await new Response(file.readable).bytes())));
 }
 
 /**

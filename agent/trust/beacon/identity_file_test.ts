@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { savedForms } from "../../../runtime/lib/text_files/testing.ts";
 import { MAX_ROTATIONS, PrivateKey, verifyClaim } from "./identity.ts";
 import { IDENTITY_FILE, loadIdentity, MAX_IDENTITY_BYTES, rotateIdentity } from "./identity_file.ts";
 
@@ -42,7 +43,7 @@ Deno.test("a readable or damaged identity file is refused and left unchanged", (
         "",
         "x",
         whole.slice(0, end),
-        whole.slice(0, -1),
+        whole.slice(0, -2),
         whole.slice(0, -60),
         whole.replace('"seq":1', '"seq":2'),
       ]
@@ -95,4 +96,15 @@ Deno.test("an identity with the maximum number of rotations fits its file", () =
     let identity = await loadIdentity(`${dir}/${IDENTITY_FILE}`);
     for (let i = 0; i < MAX_ROTATIONS; i++) identity = identity.rotated(PrivateKey.generate(), 1e13);
     assert(identity.text().length < MAX_IDENTITY_BYTES);
+  }));
+
+Deno.test("an identity file has the same key and rotations however it is saved", () =>
+  inTempDir(async (dir) => {
+    const path = `${dir}/${IDENTITY_FILE}`;
+    await loadIdentity(path);
+    const text = (await rotateIdentity(path, { nowMs: 1 })).text();
+    for (const [form, content] of savedForms(text)) {
+      await Deno.writeFile(path, content);
+      assert.equal((await loadIdentity(path)).text(), text, form);
+    }
   }));

@@ -1,4 +1,5 @@
 import { Ajv, type ErrorObject, type ValidateFunction } from "ajv";
+import { type LineError, rejectUndecoded } from "../../../runtime/lib/text_files/decode.ts";
 import schema from "../../../docs/policy.schema.json" with { type: "json" };
 import { convertPolicy, type PolicyFile, policyNotes } from "./convert.ts";
 import { MAX_POLICY_BYTES, MAX_PROBLEMS, type Policy, PolicyError, type Problem } from "./policy.ts";
@@ -35,10 +36,15 @@ export class PolicyParser {
    * Parses a policy. Throws {@linkcode PolicyError} with the line and key of each problem; `source` names the policy in the
    * message.
    */
-  parse(text: string | Uint8Array, source: string): ParsedPolicy {
-    const decoded = decode(text);
-    if (typeof decoded !== "string") throw new PolicyError(source, [decoded]);
-    const read = readSource(decoded);
+  parse(text: string, source: string): ParsedPolicy {
+    const size = new TextEncoder().encode(text).length;
+    if (size > MAX_POLICY_BYTES) {
+      throw new PolicyError(source, [{
+        path: "",
+        message: `it has ${size} bytes, the limit is ${MAX_POLICY_BYTES}`,
+      }]);
+    }
+    const read = readSource(text);
     if (Array.isArray(read)) throw new PolicyError(source, ordered(read));
     const { value } = read;
     if (!this.#validate(value)) {
@@ -52,20 +58,18 @@ export class PolicyParser {
       problems.push({ ...read.placeOf(pointer), path: pathText(pointer), message });
     });
     if (problems.length > 0) throw new PolicyError(source, ordered(problems));
-    return { policy, text: decoded, notes: policyNotes(value) };
+    return { policy, text, notes: policyNotes(value) };
   }
-}
 
-function decode(text: string | Uint8Array): string | Problem {
-  const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
-  if (bytes.length > MAX_POLICY_BYTES) {
-    return { path: "", message: `it has ${bytes.length} bytes, the limit is ${MAX_POLICY_BYTES}` };
-  }
-  if (typeof text === "string") return text;
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(text);
-  } catch {
-    return { path: "", message: "it is not valid UTF-8" };
+  /** Like {@linkcode parse}, but also rejects what was not decoded. A stored policy may contain U+FFFD. */
+  parseFile(text: string, path: string): ParsedPolicy {
+    try {
+      rejectUndecoded(text);
+    } catch (cause) {
+      const { line, reason } = cause as LineError;
+      throw new PolicyError(path, [{ line, path: "", message: reason }], { cause });
+    }
+    return this.parse(text, path);
   }
 }
 

@@ -6,7 +6,7 @@ import { newSigner } from "../../../tests/support/signatures.ts";
 const parser = new PolicyParser();
 const PRIVATE_KEY = newSigner().privateKey.export({ type: "pkcs8", format: "pem" });
 
-function problems(text: string | Uint8Array): PolicyError {
+function problems(text: string): PolicyError {
   try {
     parser.parse(text, "p.json");
   } catch (error) {
@@ -152,8 +152,10 @@ for (const [what, text, message] of bad) {
   });
 }
 
-Deno.test("a policy that is not UTF-8 is refused", () => {
-  assert.match(problems(new Uint8Array([0x7b, 0xff])).message, /not valid UTF-8/);
+Deno.test("a file with U+FFFD is refused, but a stored policy with it stays valid", () => {
+  const text = lines('"description": "\uFFFD"');
+  assert.throws(() => parser.parseFile(text, "p.json"), /line 4\b.*not valid UTF-8/);
+  assert.equal(parser.parse(text, "of the request").text, text);
 });
 
 Deno.test("problems are reported in line order, with a count in the message", () => {
@@ -185,7 +187,7 @@ Deno.test("the example policies are valid and match their names", async () => {
     "untrusted-images.json",
   ]);
   for (const name of names) {
-    const { policy, notes } = parser.parse(await Deno.readFile(new URL(name, directory)), name);
+    const { policy, notes } = parser.parse(await Deno.readTextFile(new URL(name, directory)), name);
     assert.equal(`${policy.name}.json`, name);
     assert.deepEqual(notes, []);
     assert.equal(policy.mode, policy.name === "permissive" ? "permissive" : "enforce");

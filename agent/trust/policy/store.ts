@@ -1,6 +1,7 @@
 import { Mutex } from "async-mutex";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
 import type { ParsedPolicy, PolicyParser } from "./parse.ts";
@@ -179,7 +180,7 @@ export class PolicyStore implements AsyncDisposable {
       const message = reasonOf(error);
       throw new PolicyError(file, [{ path: "", message }], { cause: error });
     }
-    return { ...parser.parse(bytes, file), source: file, loadedAtMs: this.#options.nowMs() };
+    return { ...parser.parseFile(decodeText(bytes), file), source: file, loadedAtMs: this.#options.nowMs() };
   }
 
   /** Loads the parser on demand: agents without a policy do not need the slow schema compilation. */

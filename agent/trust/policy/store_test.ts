@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type Log, silentLog } from "../../../runtime/lib/log.ts";
+import { savedForms } from "../../../runtime/lib/text_files/testing.ts";
 import { FakeClock } from "../../workloads/testing.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
@@ -163,4 +164,11 @@ Deno.test("the policy cache is bounded", async () => {
   assert.equal(await store.named("p0"), first);
   await store.named(`p${MAX_CACHED_POLICIES}`);
   assert.notEqual(await store.named("p0"), first);
+});
+
+Deno.test("the agent reads a policy in UTF-16", async () => {
+  await using test = await setUp();
+  await Deno.writeFile(test.file, new Map(savedForms(text("wide"))).get("UTF-16LE")!);
+  await test.store.start();
+  assert.equal(test.store.current?.policy.name, "wide");
 });

@@ -1,3 +1,4 @@
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
 import { TAG } from "../../../agent/cluster/state/core/tags.ts";
 import type { AgentConfig, ClusterConfig, SettingValues } from "../../../agent/config.ts";
 import {
@@ -50,7 +51,8 @@ export function agentConfig(
     apiTls,
     settings: settingFlags(options, readTextFile),
     proxyTls: tlsFiles("--cluster-tls", options.clusterTlsCert, options.clusterTlsKey),
-    acmeCaCerts: options.acmeCa && valueOfFlag("--acme-ca", () => readTextFile(options.acmeCa!)),
+    acmeCaCerts: options.acmeCa &&
+      valueOfFlag("--acme-ca", () => normalizePem(readTextFile(options.acmeCa!))),
     acmeDnsCommand: options.acmeDnsCommand,
     proxyBindHosts: options.proxyBindAddr ?? [ipv6Sockets(readTextFile) === "none" ? "0.0.0.0" : "::"],
     ...entry && { entry },
@@ -190,7 +192,7 @@ function ipv6Sockets(readTextFile: (path: string) => string): "dual-stack" | "ip
 /** Returns the values of the given agent flags that are also cluster settings. */
 function settingFlags(options: AgentOptions, readTextFile: (path: string) => string): SettingValues {
   const { acmeEab } = options;
-  const binding = (text: string) => text.startsWith("@") ? readTextFile(text.slice(1)).trim() : text;
+  const binding = (text: string) => text.startsWith("@") ? readTextFile(text.slice(1)) : text;
   const flags = {
     "acme": options.acme,
     "acme-email": options.acmeEmail,

@@ -4,6 +4,7 @@ import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import { DEFAULT_BASE_URL, SETTINGS } from "../../../agent/settings/definitions.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { isIpv4 } from "../../../runtime/lib/ipv4.ts";
+import { bareToken } from "../../../runtime/lib/text_files/credentials.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import {
   DEFAULT_POOL,
@@ -107,9 +108,10 @@ function addApiOptions(command: Command) {
     )
     .addOption(new Option("--api-tls-key <file>", "private key of that certificate"))
     .addOption(
-      new Option(
+      parsed(
         "--token <token>",
         "token that clients must send to the API (default: generated at the first start, and kept in the data directory)",
+        bareToken,
       ),
     )
     .addOption(

@@ -19,7 +19,7 @@ export async function keygen(options: { json: boolean }, io: Io): Promise<number
 
 /** Returns the key argument, or the file's content for `@FILE`. Throws {@linkcode UsageError} if the file cannot be read. */
 function readKey({ operation, key = "" }: { operation: string; key?: string }, io: Io): string {
-  if (!key.startsWith("@")) return key;
+  if (!key.startsWith("@")) return key.trim();
   try {
     return io.readTextFile(key.slice(1)).trim();
   } catch (error) {

@@ -111,7 +111,7 @@ const MAX_LINE = 4_000;
 
 function checkFile(file: string, parser: PolicyParser, io: Io) {
   try {
-    const { policy: { id, name, mode }, notes } = parser.parse(io.readTextFile(file), file);
+    const { policy: { id, name, mode }, notes } = parser.parseFile(io.readTextFile(file), file);
     return { file, valid: true, id, name, mode, problems: [], notes };
   } catch (error) {
     const message = reasonOf(error);

@@ -29,7 +29,7 @@ async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
     throw new UsageError(`Cannot use policy "${path}": ${(error as Error).message}`, { cause: error });
   }
   try {
-    return new PolicyParser().parse(text, path);
+    return new PolicyParser().parseFile(text, path);
   } catch (error) {
     throw new UsageError((error as Error).message, { cause: error });
   }

@@ -1,3 +1,5 @@
+import { withoutLineEnd } from "../../../runtime/lib/text_files/credentials.ts";
+import { decodeText, UNDECODED, UNDECODED_REASON } from "../../../runtime/lib/text_files/decode.ts";
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
@@ -68,7 +70,9 @@ async function readCredentials(
   if (passwordStdin) {
     if (username === undefined) throw new UsageError("--password-stdin needs --username");
     const input = await readAll(io, { what: "the password", maxBytes: MAX_PASSWORD_BYTES });
-    return { username, password: new TextDecoder().decode(input).replace(/\r?\n$/, "") };
+    const password = withoutLineEnd(decodeText(input));
+    if (password.includes(UNDECODED)) throw new UsageError(`the password ${UNDECODED_REASON}`);
+    return { username, password };
   }
   if (!io.stdinIsTerminal) {
     throw new UsageError("standard input is not a terminal: give --username and --password-stdin");

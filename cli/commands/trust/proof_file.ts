@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createPublicKey } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
 import {
   type VerifyProofResponse,
   VerifyProofResponseSchema,
@@ -119,10 +120,10 @@ function invalid(reason: string): VerifyProofResponse {
 
 /** Parses a public key that the user gave in base64 or as the path of a PEM file. */
 function readKey(text: string, io: Io): Uint8Array {
-  const bare = fromBase64(text, PUBLIC_KEY_BYTES);
+  const bare = fromBase64(text.trim(), PUBLIC_KEY_BYTES);
   if (bare !== undefined) return bare;
   try {
-    const key = createPublicKey(io.readTextFile(text));
+    const key = createPublicKey(normalizePem(io.readTextFile(text)));
     if (key.asymmetricKeyType !== "ed25519") throw new Error("its key is not Ed25519");
     return new Uint8Array(
       Buffer.from(key.export({ format: "der", type: "spki" })).subarray(-PUBLIC_KEY_BYTES),

@@ -1,11 +1,12 @@
 import { toJsonString } from "@bufbuild/protobuf";
+import { decodeText, UNDECODED, UNDECODED_REASON } from "../../../runtime/lib/text_files/decode.ts";
 import {
   AlertService,
   type WebhookStatus,
   WebhookStatusSchema,
 } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
+import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines } from "../../output/mod.ts";
@@ -18,7 +19,8 @@ type Options = ClientOptions & { json?: true };
  * cluster. The option `after` is in milliseconds.
  */
 export async function webhookSet(options: Options & { after: number }, io: Io): Promise<number> {
-  const url = new TextDecoder().decode(await readValue("the webhook's URL", io)).trim();
+  const url = decodeText(await readValue("the webhook's URL", io)).trim();
+  if (url.includes(UNDECODED)) throw new UsageError(`the webhook's URL ${UNDECODED_REASON}`);
   const api = connectApi(options, io);
   const status = await api.client(AlertService).setWebhook({
     url,

@@ -1,3 +1,5 @@
+import type { LineError } from "../../../runtime/lib/text_files/decode.ts";
+import { forEachEntry } from "../../../runtime/lib/text_files/entries.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
@@ -46,19 +48,21 @@ function readEnvFile(path: string, io: Pick<Io, "readTextFile">): string[] {
   } catch (error) {
     throw new UsageError(`--env-file: Cannot read "${path}": ${(error as Error).message}`, { cause: error });
   }
-  return text.split(/\r?\n/).flatMap((line, index) => {
-    const entry = line.trimStart();
-    if (entry === "" || entry.startsWith("#")) return [];
-    try {
-      // Docker rejects such a name in a file, where it is usually a line like "export KEY=value".
-      if (keyOf(entry).includes(" ")) {
-        throw new Error(`"${printable(keyOf(entry))}" is not the name of an environment variable`);
-      }
-      return [parseEnvEntry(entry)];
-    } catch (error) {
-      throw new UsageError(`--env-file: ${path}:${index + 1}: ${(error as Error).message}`, { cause: error });
-    }
-  });
+  const entries: string[] = [];
+  try {
+    forEachEntry(text, (line) => entries.push(parseFileEntry(line.trimStart())));
+  } catch (error) {
+    throw new UsageError(`--env-file: ${(error as LineError).messageIn(path)}`, { cause: error });
+  }
+  return entries;
+}
+
+function parseFileEntry(entry: string): string {
+  // Docker rejects such a name in a file, where it is usually a line like "export KEY=value".
+  if (keyOf(entry).includes(" ")) {
+    throw new Error(`"${printable(keyOf(entry))}" is not the name of an environment variable`);
+  }
+  return parseEnvEntry(entry);
 }
 
 function keyOf(entry: string): string {

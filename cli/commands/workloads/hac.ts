@@ -1,4 +1,4 @@
-import { parse } from "smol-toml";
+import { parseToml } from "../../../runtime/lib/text_files/toml.ts";
 import { MAX_CPUS, MAX_MEMORY_MIB, parseImageRef } from "../../parse/values.ts";
 import { printable } from "../../output/mod.ts";
 
@@ -31,10 +31,10 @@ const SECTIONS: Record<string, Record<string, "string" | "integer">> = {
   },
 };
 
-/** Parses a `hac.toml` file. Throws an Error that names the invalid key. */
+/** Parses a `hac.toml` file. Throws an Error that names the invalid key or line. */
 export function parseHac(text: string): HacFile {
   const file: Record<string, unknown> = {};
-  for (const [section, table] of Object.entries(parse(text))) {
+  for (const [section, table] of Object.entries(parseToml(text))) {
     const keys = Object.hasOwn(SECTIONS, section) ? SECTIONS[section] : undefined;
     if (keys === undefined) throw new Error(`unknown section [${printable(section)}]`);
     if (typeof table !== "object" || table === null || Array.isArray(table)) {

@@ -6,6 +6,7 @@ import {
 import { ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { LineError } from "../../../runtime/lib/text_files/decode.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -151,7 +152,10 @@ function readHac(options: SpawnOptions, io: Io): HacFile {
   try {
     return parseHac(text);
   } catch (error) {
-    throw new UsageError(`${path}: ${(error as Error).message.split("\n")[0]}`, { cause: error });
+    const message = error instanceof LineError
+      ? error.messageIn(path)
+      : `${path}: ${(error as Error).message}`;
+    throw new UsageError(message, { cause: error });
   }
 }
 

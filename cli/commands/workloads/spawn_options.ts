@@ -7,6 +7,7 @@ import type {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { parseJsonFile } from "../../../runtime/lib/text_files/json.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -727,7 +728,9 @@ export function securityRequest(given: readonly SecurityOpt[] = [], io: Pick<Io,
 
 function readProfile(path: string, io: Pick<Io, "readTextFile">): string {
   try {
-    return io.readTextFile(path);
+    const text = io.readTextFile(path);
+    parseJsonFile(text); // The agent checks the content, but cannot name the file.
+    return text;
   } catch (error) {
     throw new UsageError(`--security-opt: Cannot read "${path}": ${(error as Error).message}`, {
       cause: error,

@@ -1,4 +1,5 @@
 import { basename, dirname, relative, resolve } from "node:path";
+import type { LineError } from "../../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
@@ -105,7 +106,7 @@ export function readVariables(
       const lookup: Lookup = (name) => before.get(name, shown) ?? variables.get(name);
       for (const [name, value] of parseVariableFile(text, lookup)) variables.set(name, value);
     } catch (error) {
-      throw new UsageError(`${printable(shown)}:${(error as Error).message}`, { cause: error });
+      throw new UsageError((error as LineError).messageIn(printable(shown)), { cause: error });
     }
   }
   return before.withDefaults(variables);

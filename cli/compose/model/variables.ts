@@ -1,4 +1,6 @@
 import { resolve } from "node:path";
+import { lineAt, LineError, rejectNul } from "../../../runtime/lib/text_files/decode.ts";
+import { forEachEntry, rejectUndecodedEntry } from "../../../runtime/lib/text_files/entries.ts";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import type { AccessCollector } from "../external_access.ts";
@@ -102,7 +104,7 @@ const ESCAPES: Readonly<Record<string, string>> = {
  * - A `KEY` without a value takes its value from `lookup`. So do Hypercore's own variables, whatever the file
  *   says.
  *
- * Throws an Error whose message begins with the line number.
+ * Throws {@linkcode LineError}.
  */
 export function parseVariableFile(
   text: string,
@@ -111,7 +113,9 @@ export function parseVariableFile(
 ): Map<string, string> {
   const variables = new Map<string, string>();
   const find: Lookup = (name) => lookup(name) ?? variables.get(name) ?? before?.get(name);
-  const source = text.replace(/^\uFEFF/, "").replaceAll("\r\n", "\n");
+  rejectNul(text);
+  // As in Compose, a CR between quotes belongs to the value, unless the file has no other line end.
+  const source = text.replaceAll(text.includes("\n") ? "\r\n" : "\r", "\n");
   let at = 0;
   while (at < source.length) {
     const end = endOfLine(source, at);
@@ -122,7 +126,8 @@ export function parseVariableFile(
     }
     const [prefix, key, separator] = /^\s*(?:export\s+)?([^=:#]*?)\s*([=:]|$|#)/.exec(line)!;
     try {
-      if (!/^[^\s"'\0]+$/.test(key)) throw new Error(`"${printable(key)}" is not the name of a variable`);
+      rejectUndecodedEntry(key);
+      if (!/^[^\s"']+$/.test(key)) throw new Error(`"${printable(key)}" is not the name of a variable`);
       if (separator !== "=" && separator !== ":") {
         const value = lookup(key);
         if (value !== undefined) variables.set(key, value);
@@ -130,12 +135,12 @@ export function parseVariableFile(
         continue;
       }
       const value = readValue(source, at + prefix.length, find);
+      rejectUndecodedEntry(`${key}=${value.text}`);
       const given = isOwnVariable(key) ? lookup(key) : value.text;
       if (given !== undefined) variables.set(key, given);
       at = value.end;
     } catch (error) {
-      const number = source.slice(0, at).split("\n").length;
-      throw new Error(`${number}: ${(error as Error).message}`, { cause: error });
+      throw new LineError(lineAt(source, at), (error as Error).message, { cause: error });
     }
   }
   return variables;
@@ -144,12 +149,9 @@ export function parseVariableFile(
 /** Parses a variable file in the `raw` format of Compose, in which quotes, `$` and `#` are literal characters of a value. */
 export function parseRawVariableFile(text: string, lookup: Lookup): Map<string, string> {
   const variables = new Map<string, string>();
-  text.split(/\r?\n/).forEach((line, index) => {
-    if (/^\s*(#|$)/.test(line)) return;
+  forEachEntry(text, (line) => {
     const [key] = line.split("=", 1);
-    if (!/^\S+$/.test(key)) {
-      throw new Error(`${index + 1}: "${printable(key)}" is not the name of a variable`);
-    }
+    if (!/^\S+$/.test(key)) throw new Error(`"${printable(key)}" is not the name of a variable`);
     const value = line.includes("=") && !isOwnVariable(key) ? line.slice(key.length + 1) : lookup(key);
     if (value !== undefined) variables.set(key, value);
   });
@@ -179,9 +181,11 @@ function readValue(source: string, start: number, find: Lookup): { text: string;
   throw new Error("a quote is not closed");
 }
 
+const LINE_END = /[\r\n]/g;
+
 function endOfLine(source: string, at: number): number {
-  const end = source.indexOf("\n", at);
-  return end === -1 ? source.length : end;
+  LINE_END.lastIndex = at;
+  return LINE_END.exec(source)?.index ?? source.length;
 }
 
 /** Returns the value of a variable; undefined if it is not set. */

@@ -91,8 +91,8 @@ Deno.test("files with variables are read as in Docker Compose", () => {
     P: "#secret",
     Q: "a\t#b",
   });
-  assert.throws(() => parseVariableFile("A=1\nB C=2", lookup), /^Error: 2: "B C" is not the name/);
-  assert.throws(() => parseVariableFile('A=1\n\nB="2', lookup), /^Error: 3: a quote is not closed/);
+  assert.throws(() => parseVariableFile("A=1\nB C=2", lookup), /^Error: line 2: "B C" is not the name/);
+  assert.throws(() => parseVariableFile('A=1\n\nB="2', lookup), /^Error: line 3: a quote is not closed/);
 });
 
 Deno.test("a command in one text is split as by Docker Compose", () => {

@@ -11,6 +11,14 @@ import {
   visit,
   type YAMLMap,
 } from "yaml";
+import {
+  lineAt,
+  LineError,
+  rejectNul,
+  UNDECODED,
+  UNDECODED_REASON,
+  withLineFeeds,
+} from "../../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { MAX_DEPTH, MAX_VALUES } from "../limits.ts";
@@ -23,7 +31,20 @@ type Interpolate = (value: Scalar) => string;
  * Parses the YAML documents of a Compose file. Resolves aliases and merge keys (`<<`), and interpolates variables. Does not
  * interpolate root keys with the prefix `x-`, because they only provide anchors.
  */
-export function parseYaml(text: string, source: Source, interpolate: Interpolate): Mapping[] {
+export function parseYaml(saved: string, source: Source, interpolate: Interpolate): Mapping[] {
+  // In YAML, CR alone ends a line too, but not for the library.
+  const text = withLineFeeds(saved);
+  try {
+    rejectNul(text);
+    return parseDocuments(text, source, interpolate);
+  } catch (cause) {
+    throw cause instanceof LineError
+      ? new UsageError(cause.messageIn(printable(source.file)), { cause })
+      : cause;
+  }
+}
+
+function parseDocuments(text: string, source: Source, interpolate: Interpolate): Mapping[] {
   const lines = new LineCounter();
   // Duplicate keys are detected in #mapping, because the library's check takes quadratic time.
   const options = { schema: "failsafe", uniqueKeys: false, logLevel: "silent", prettyErrors: false } as const;
@@ -41,7 +62,7 @@ export function parseYaml(text: string, source: Source, interpolate: Interpolate
   if (documents.length === 0) {
     throw new UsageError(`${printable(source.file)}: Cannot read the file: it is empty`);
   }
-  return documents.map((contents) => new TreeBuilder({ source, lines, interpolate }).root(contents));
+  return documents.map((contents) => new TreeBuilder({ text, source, lines, interpolate }).root(contents));
 }
 
 function reasonOf({ message }: Error): string {
@@ -67,7 +88,7 @@ class TreeBuilder {
   #depth = 0;
 
   constructor(
-    private readonly file: { source: Source; lines: LineCounter; interpolate: Interpolate },
+    private readonly file: { text: string; source: Source; lines: LineCounter; interpolate: Interpolate },
   ) {}
 
   root(contents: Node): Mapping {
@@ -133,6 +154,7 @@ class TreeBuilder {
   }
 
   #scalar(node: YamlScalar, origin: Origin): Scalar {
+    this.#rejectUndecoded(node, `the value of ${printable(origin.path)}`);
     const text = String(node.value ?? "");
     const isPlain = node.type === "PLAIN" && node.tag !== "tag:yaml.org,2002:str";
     const value = isPlain ? plainScalar(text) : text;
@@ -142,6 +164,16 @@ class TreeBuilder {
       return { ...scalar, value: this.file.interpolate(scalar) };
     } catch (error) {
       throw invalid(scalar, (error as Error).message, { cause: error });
+    }
+  }
+
+  /** Throws {@linkcode LineError} if a scalar has bytes that were not decoded. Accepts the escape `\uFFFD`. */
+  #rejectUndecoded({ value, range }: YamlScalar, what: string): void {
+    if (typeof value !== "string" || !value.includes(UNDECODED)) return;
+    const [start, end] = range!;
+    const index = this.file.text.slice(start, end).indexOf(UNDECODED);
+    if (index !== -1) {
+      throw new LineError(lineAt(this.file.text, start + index), `${what} ${UNDECODED_REASON}`);
     }
   }
 
@@ -159,6 +191,7 @@ class TreeBuilder {
     const entries = new Map<string, Value>();
     const merged: Mapping[] = [];
     for (const { key, value } of node.items as { key: Node; value: Node | null }[]) {
+      if (isScalar(key)) this.#rejectUndecoded(key, "a key");
       const name = isScalar(key) ? keyText(key) : "";
       const isMerge = name === "<<" && (key as YamlScalar).type === "PLAIN";
       const own = {

@@ -1,5 +1,6 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
+import type { LineError } from "../../../runtime/lib/text_files/decode.ts";
 import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -484,7 +485,7 @@ function readFile(
       ? parseVariableFile(text, lookup, before)
       : parseRawVariableFile(text, lookup);
   } catch (error) {
-    throw new UsageError(`${printable(textOf(path))}:${(error as Error).message}`, { cause: error });
+    throw new UsageError((error as LineError).messageIn(printable(textOf(path))), { cause: error });
   }
 }
 
@@ -524,7 +525,7 @@ function readReservation(value: Value, { template }: ServiceDraft): void {
 
 /** Parses a size in bytes. Zero selects the default, as in Docker. */
 function sizeOf(value: Value): number {
-  return /^0[kmgt]?b?$/i.test(textOf(value)) ? 0 : parsedBy(value, parseBytes);
+  return /^0 ?[kmgt]?i?b?$/i.test(textOf(value)) ? 0 : parsedBy(value, parseBytes);
 }
 
 function readCpus(value: Value, draft: ServiceDraft): void {

@@ -3,6 +3,7 @@
  * reverse proxies often store their upstreams in a volume.
  */
 
+import { decodeText } from "../../../../../runtime/lib/text_files/decode.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { openPath } from "../../../../../runtime/files/resolved_paths.ts";
 
@@ -113,7 +114,7 @@ async function contentOf(path: string, maxEntries: number): Promise<Content> {
   const { isDirectory, isFile, size } = opened.stat;
   if (isDirectory) return { names: await namesIn(opened.path, maxEntries) };
   if (!isFile || size > MAX_SEARCHED_FILE_BYTES) return {};
-  return { text: new TextDecoder("latin1").decode(opened.read(MAX_SEARCHED_FILE_BYTES)) };
+  return { text: decodeText(opened.read(MAX_SEARCHED_FILE_BYTES)) };
 }
 
 async function namesIn(directory: string, maxEntries: number): Promise<string[]> {
