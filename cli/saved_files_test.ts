@@ -110,9 +110,27 @@ Deno.test("a syntax error in TOML or in a seccomp profile names its line", async
   }
 });
 
+Deno.test("a syntax error names a no-break space, which looks like a space", async () => {
+  const [yaml, toml, json] = ["compose.yaml", "hac.toml", "policy.json"]
+    .map((name) => KINDS.find(({ file }) => file === name)!);
+  const pasted: [Kind, string][] = [
+    [yaml, "#\nname:\u00A0shop\nservices: {}\n"],
+    [yaml, "services:\n\u00A0\u00A0web: {image: nginx}\n"],
+    [toml, '[hardware]\nref =\u00A0"nginx"\n'],
+    [json, '{\n"name":\u00A0"a"}'],
+  ];
+  for (const [kind, text] of pasted) {
+    const { out, err } = await runOn(kind, Buffer.from(text));
+    assert.match(out + err, /(:|line )2\b.* no-break space/);
+  }
+});
+
 Deno.test("YAML keeps the escape of U+FFFD, and .env keeps a quoted CR", async () => {
   const kind = { ...KINDS[1], compose: `${COMPOSE}    command: ["\\uFFFD", $A, $B]\n` };
-  const { out } = await runOn({ ...kind, args: ["config", "--format", "json"] }, Buffer.from('#\rA="x\r"\rB=y\n'));
+  const { out } = await runOn(
+    { ...kind, args: ["config", "--format", "json"] },
+    Buffer.from('#\rA="x\r"\rB=y\n'),
+  );
   assert.deepEqual(JSON.parse(out).services.web.command, ["\uFFFD", "x\r", "y"]);
 });
 

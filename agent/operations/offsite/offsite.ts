@@ -4,6 +4,7 @@ import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/manag
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { UNDECODED, UNDECODED_REASON } from "../../../runtime/lib/text_files/decode.ts";
 import { nameWithTime, ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { BackedUpVolume } from "../../storage/backups/backup_records.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
@@ -361,6 +362,10 @@ export class Offsite {
           url,
           reason: `a new recovery key needs at least ${MIN_KEY_LENGTH} characters`,
         });
+      }
+      // An existing repository still opens with such a key, which 0.5.0 accepted on standard input.
+      if (target.recoveryKey.includes(UNDECODED)) {
+        throw targetError("invalid", { url, reason: `the new recovery key ${UNDECODED_REASON}` });
       }
       // Do not let the client abort the creation of the repository. The repository could then exist without
       // anybody having its key.

@@ -1,5 +1,6 @@
 import { type ObjectNode, parse, type ValueNode } from "@humanwhocodes/momoa";
 import { excerpt } from "../../../runtime/lib/text.ts";
+import { withHiddenCause } from "../../../runtime/lib/text_files/decode.ts";
 import { MAX_POLICY_DEPTH, type Problem } from "./policy.ts";
 
 /** Parsed JSON with source positions. */
@@ -35,19 +36,19 @@ export function readSource(text: string): SourceText | Problem[] {
     // Also run `JSON.parse`, because it rejects some invalid strings that the parser above accepts.
     JSON.parse(text);
   } catch (error) {
-    return [syntaxProblem(error as Error & Partial<TextPosition>)];
+    return [syntaxProblem(error as Error & Partial<TextPosition>, text)];
   }
   const reader = new SourceReader();
   const value = reader.read(root, "");
   return reader.problems.length > 0 ? reader.problems : { value, ...reader.lookup() };
 }
 
-function syntaxProblem({ message, line, column }: Error & Partial<TextPosition>): Problem {
+function syntaxProblem({ message, line, column }: Error & Partial<TextPosition>, text: string): Problem {
   const reason = message.replace(/ found\. \(.*\)$/, "").replace(/^Unexpected/, "unexpected");
   return {
     ...(line !== undefined && { line, column }),
     path: "",
-    message: `it is not valid JSON: ${reason}`,
+    message: `it is not valid JSON: ${line === undefined ? reason : withHiddenCause(reason, { text, line })}`,
   };
 }
 

@@ -17,6 +17,7 @@ import {
   rejectNul,
   UNDECODED,
   UNDECODED_REASON,
+  withHiddenCause,
   withLineFeeds,
 } from "../../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../../exit.ts";
@@ -52,8 +53,9 @@ function parseDocuments(text: string, source: Source, interpolate: Interpolate):
     ({ errors: [error], contents }) => {
       if (error !== undefined) {
         const { line, col } = lines.linePos(error.pos[0]);
+        const reason = withHiddenCause(reasonOf(error), { text, line });
         throw new UsageError(
-          `${printable(source.file)}:${line}:${col}: Cannot parse the file as YAML: ${reasonOf(error)}`,
+          `${printable(source.file)}:${line}:${col}: Cannot parse the file as YAML: ${reason}`,
         );
       }
       return contents === null || isEmpty(contents) ? [] : [contents];
@@ -199,6 +201,13 @@ class TreeBuilder {
         path: origin.path === "" ? name : `${origin.path}.${name}`,
       };
       if (!isScalar(key)) throw invalid({ kind: "mapping", entries, ...own }, "its keys must be text");
+      if (key.type === "PLAIN" && /^\s/.test(name)) {
+        const { text } = this.file;
+        throw new LineError(
+          own.line,
+          withHiddenCause("only spaces can indent a key", { text, line: own.line }),
+        );
+      }
       if (isMerge) {
         merged.push(...this.#mergedMappings(this.#value(value, { ...own, path: origin.path })));
       } else if (entries.has(name)) {

@@ -57,3 +57,17 @@ export function rejectUndecoded(text: string): void {
   const index = text.indexOf(UNDECODED);
   if (index !== -1) throw new LineError(lineAt(text, index), `the line ${UNDECODED_REASON}`);
 }
+
+/** Characters that web pages and word processors put in place of plain ones. */
+const LOOKALIKES: readonly (readonly [RegExp, string])[] = [
+  [/[\u00A0\u2007\u202F]/, "a no-break space; replace it with a plain space"],
+  [/[\u200B\uFEFF]/, "an invisible character (U+200B or U+FEFF); delete it"],
+  [/[\u2018\u2019\u201C-\u201E]/, "typographic quotes; replace them with plain quotes"],
+];
+
+/** Returns the reason for a syntax error, and adds a cause that is hard to see in the error's line. */
+export function withHiddenCause(reason: string, { text, line }: { text: string; line: number }): string {
+  const content = withLineFeeds(text).split("\n", line)[line - 1] ?? "";
+  const [, cause] = LOOKALIKES.find(([pattern]) => pattern.test(content)) ?? [];
+  return cause === undefined ? reason : `${reason}. The line has ${cause}`;
+}

@@ -1,5 +1,5 @@
 import { parse } from "@humanwhocodes/momoa";
-import { lineAt, LineError, rejectUndecoded } from "./decode.ts";
+import { lineAt, LineError, rejectUndecoded, withHiddenCause } from "./decode.ts";
 
 /** Parses a JSON file. Throws {@linkcode LineError}, which quotes nothing, because the file may hold a password. */
 export function parseJsonFile(text: string): unknown {
@@ -8,7 +8,8 @@ export function parseJsonFile(text: string): unknown {
     return JSON.parse(text);
   } catch {
     // The error has no position, and its message quotes the file.
-    throw new LineError(lineOfMistake(text), "it is not valid JSON");
+    const line = lineOfMistake(text);
+    throw new LineError(line, withHiddenCause("it is not valid JSON", { text, line }));
   }
 }
 

@@ -1,5 +1,12 @@
 import { parse, TomlError } from "smol-toml";
-import { LineError, rejectNul, UNDECODED, UNDECODED_REASON, withLineFeeds } from "./decode.ts";
+import {
+  LineError,
+  rejectNul,
+  UNDECODED,
+  UNDECODED_REASON,
+  withHiddenCause,
+  withLineFeeds,
+} from "./decode.ts";
 
 /** Parses a TOML file. Throws {@linkcode LineError}, which quotes nothing, because the file may hold a token. */
 export function parseToml(text: string): Record<string, unknown> {
@@ -14,7 +21,7 @@ export function parseToml(text: string): Record<string, unknown> {
     if (!(cause instanceof TomlError)) throw cause;
     const reason = lines[cause.line - 1][cause.column - 1] === UNDECODED
       ? `the line ${UNDECODED_REASON}`
-      : cause.message.split("\n")[0];
+      : withHiddenCause(cause.message.split("\n")[0], { text, line: cause.line });
     throw new LineError(cause.line, reason, { cause });
   }
   const [, line] = new RegExp(`${UNDECODED}(\\d+);`).exec(JSON.stringify(table)) ?? [];
