@@ -5,7 +5,7 @@ import { writeAll } from "../runtime/lib/streams.ts";
 import { reenterDirectory, workingDirectoryPath } from "../runtime/lib/processes.ts";
 import { decodeText } from "../runtime/lib/text_files/decode.ts";
 import { portOwners, type ServerAddress } from "./client/port_owners.ts";
-import { CommandError, exitCode } from "./exit.ts";
+import { CommandError, exitCode, UsageError } from "./exit.ts";
 
 /**
  * Interface between the commands and the operating system: streams, terminal, environment variables, files and signals. Tests
@@ -104,7 +104,7 @@ export function denoIo(): Io {
       }
     },
     setRaw: (raw) => Deno.stdin.setRaw(raw),
-    env: (name) => Deno.env.get(name),
+    env: readVariable,
     environment: () => Deno.env.toObject(),
     cwd() {
       reenterDirectory(directory);
@@ -127,6 +127,18 @@ export function denoIo(): Io {
       await writeAtomically(path, text);
     },
   };
+}
+
+/** Returns an environment variable. Deno's error for an invalid one would print its value, which may be a token. */
+function readVariable(name: string): string | undefined {
+  try {
+    return Deno.env.get(name);
+  } catch (error) {
+    if (!(error instanceof Deno.errors.InvalidData)) throw error;
+    throw new UsageError(
+      `${name} is not valid UTF-8; if its value comes from a file, save that file as UTF-8`,
+    );
+  }
 }
 
 /**
