@@ -106,7 +106,7 @@ Deno.test("credentials are limited in size and kind, and are never repeated", as
     false,
   ]]);
   assert.match(results[0].err, /its address must not contain credentials/);
-  assert.match(results[1].err, /line 2 is not NAME=VALUE/);
+  assert.match(results[1].err, /line 2: it is not NAME=VALUE/);
   const { message } = resticFailure("Fatal: https://ann:p%40ss@host/ refuses the-id and the-secret\n", S3);
   assert.equal(message, `Cannot use target "${S3.url}": https://host/ refuses *** and ***`);
 });

@@ -5,6 +5,7 @@ import { dirname, join } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { VersionInfo } from "../../version.ts";
@@ -113,7 +114,7 @@ export async function readVerified(path: string, expected?: string): Promise<Can
   const candidate = await readContent(path, expected);
   if (expected !== undefined) return candidate;
   const list = join(dirname(path), SUMS_FILE);
-  const sums = await Deno.readTextFile(list).catch((cause) => {
+  const sums = await Deno.readFile(list).then(decodeText, (cause) => {
     const reason = cause instanceof Deno.errors.NotFound ? `there is no ${list}` : cause.message;
     throw new CommandError(
       `Cannot verify "${path}": ${reason}; download that file from the release, or give --sha256`,

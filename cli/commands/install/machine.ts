@@ -11,12 +11,13 @@ import { makeDirectory, removeAll, syncDirectory, syncFile } from "../../../runt
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { decodeText, withLineFeeds } from "../../../runtime/lib/text_files/decode.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
 import { findFloatingLeftovers, findHostLeftovers, hasContainers } from "../../../runtime/host_leftovers.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_API, DEFAULT_DATA_DIR } from "../../options/mod.ts";
-import { envName, SETTINGS_PATH } from "../../options/settings.ts";
+import { envName, parseConfigFile, SETTINGS_PATH } from "../../options/settings.ts";
 import { parseHostPort } from "../../parse/host_port.ts";
 import { parseFloatingAddress } from "../agent/ingress_options.ts";
 import {
@@ -273,9 +274,9 @@ export interface AgentSettings extends DataDisk {
  */
 export async function readAgentSettings(read: (path: string) => string | undefined): Promise<AgentSettings> {
   try {
-    const env: Record<string, string | undefined> = parseEnv(read(SETTINGS_PATH) ?? "");
+    const env: Record<string, string | undefined> = parseEnv(withLineFeeds(read(SETTINGS_PATH) ?? ""));
     const config = env[envName("config")];
-    const file = config ? (await import("smol-toml")).parse(read(config) ?? "") : {};
+    const file = config ? await parseConfigFile(read(config) ?? "", config) : {};
     const setting = (flag: string, usual: string) => env[envName(flag)] || String(file[flag] ?? usual);
     return {
       dataDir: setting("data-dir", DEFAULT_DATA_DIR),
@@ -285,14 +286,14 @@ export async function readAgentSettings(read: (path: string) => string | undefin
       subnet: setting("subnet", DEFAULT_SUBNET),
       clusterPort: parseHostPort(setting("cluster-bind-addr", DEFAULT_CLUSTER_BIND)).port,
       grpcBindAddr: setting("grpc-bind-addr", DEFAULT_API),
-      token: setting("token", "") || undefined,
+      token: setting("token", "").trim() || undefined,
       tunnel: setting("tunnel", "") || undefined,
       vmKernel: setting("vm-kernel", "") || undefined,
       floatingAddresses: setting("floating-address", "").match(/[^,\s]+/g)?.map(parseFloatingAddress),
     };
   } catch (error) {
     if (error instanceof CommandError) throw error;
-    const reason = reasonOf(error).split("\n")[0];
+    const reason = reasonOf(error);
     throw new CommandError(`Cannot use the settings of "${SETTINGS_PATH}": ${reason}; correct that file`, 1, {
       cause: error,
     });
@@ -321,7 +322,7 @@ export async function dataDirOf(machine: Machine): Promise<string> {
 export function reader({ root }: Machine): (path: string) => string | undefined {
   return (path) => {
     try {
-      return Deno.readTextFileSync(root + path);
+      return decodeText(Deno.readFileSync(root + path));
     } catch (error) {
       if (error instanceof Deno.errors.NotFound) return undefined;
       throw new CommandError(`Cannot read "${path}": ${(error as Error).message}`);

@@ -8,6 +8,9 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
+import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
+import { decodeText, NUL_REASON } from "../../../runtime/lib/text_files/decode.ts";
+import { forEachEntry } from "../../../runtime/lib/text_files/entries.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { RESTORING, showProgress } from "../../client/operations.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -253,7 +256,7 @@ interface TargetFlags {
  * Reads the secrets of an offsite target. Secrets that are not given stay empty. Throws {@linkcode
  * UsageError}, whose message never contains a secret.
  */
-async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
+export async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
   try {
     if (url !== undefined) parseTargetAddress(url);
   } catch (error) {
@@ -267,9 +270,10 @@ async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): 
     }
   };
   const credentials = parseCredentials(read("--credentials", flags.credentials));
-  const sshKey = read("--ssh-key", flags.sshKey);
+  const sshKey = flags.sshKey === undefined ? "" : normalizePem(read("--ssh-key", flags.sshKey));
   const recoveryKey = (flags.keyFile === "-" ? await askForKey(io) : read("--key-file", flags.keyFile))
     .trim();
+  if (recoveryKey.includes("\0")) throw new UsageError(`the recovery key ${NUL_REASON}`);
   if (flags.keyFile !== undefined && !/^\P{Cc}+$/u.test(recoveryKey)) {
     throw new UsageError("the recovery key must be one line that is not empty; pass it with --key-file FILE");
   }
@@ -278,19 +282,22 @@ async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): 
 
 /** Parses lines `NAME=VALUE`. Accepts `export` and quotes around the value, so that a shell can read the same file for restic. */
 function parseCredentials(text: string): Record<string, string> {
-  return Object.fromEntries(
-    text.split("\n").flatMap((line, i) => {
-      if (/^\s*(#|$)/.test(line)) return [];
+  const credentials: Record<string, string> = {};
+  try {
+    forEachEntry(text, (line) => {
       const [, name, , value] = /^(?:export +)?([A-Z_]+)=(["']?)(.*)\2$/.exec(line.trim()) ?? [];
-      if (name === undefined) throw new UsageError(`--credentials: line ${i + 1} is not NAME=VALUE`);
-      return [[name, value]];
-    }),
-  );
+      if (name === undefined) throw new Error("it is not NAME=VALUE");
+      credentials[name] = value;
+    });
+  } catch (cause) {
+    throw new UsageError(`--credentials: ${reasonOf(cause)}`, { cause });
+  }
+  return credentials;
 }
 
 async function askForKey(io: Io): Promise<string> {
   if (io.stdinIsTerminal) return await readHidden("Recovery key: ", io);
-  return new TextDecoder().decode(
+  return decodeText(
     await readAll(io, { what: "the recovery key", maxBytes: MAX_CREDENTIAL_BYTES }),
   );
 }

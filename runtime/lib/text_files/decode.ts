@@ -10,6 +10,9 @@ import { legacyHookDecode } from "@exodus/bytes/encoding-lite.js";
 export const UNDECODED = "\uFFFD";
 /** Why a text with {@linkcode UNDECODED} is rejected. Follows the text's name. */
 export const UNDECODED_REASON = "has a character that is not valid UTF-8 (U+FFFD); save the file as UTF-8";
+/** Why a text with a NUL character is rejected. Follows the text's name. */
+export const NUL_REASON =
+  "has a NUL character, as in UTF-32, or in UTF-16 without a byte-order mark; save it as UTF-8";
 
 /**
  * Decodes UTF-8, or the encoding that a byte-order mark names. Invalid bytes become {@linkcode UNDECODED},
@@ -44,11 +47,7 @@ export function lineAt(text: string, index: number): number {
 /** Throws {@linkcode LineError} for a NUL character, which no format of ours allows. */
 export function rejectNul(text: string): void {
   const index = text.indexOf("\0");
-  if (index === -1) return;
-  throw new LineError(
-    lineAt(text, index),
-    "the file has a NUL character, as in UTF-32, or in UTF-16 without a byte-order mark; save it as UTF-8",
-  );
+  if (index !== -1) throw new LineError(lineAt(text, index), `the file ${NUL_REASON}`);
 }
 
 /** Throws {@linkcode LineError} for a NUL or {@linkcode UNDECODED}, in a format without comments. */
