@@ -4,7 +4,7 @@ import { WatchdogFence } from "../runtime/container/fence.ts";
 import { moveToCgroup, shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { TimeSlices } from "../runtime/deno/time_slices.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
-import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
+import { dockerConfigCredentials, dockerConfigFile, type ImageStore } from "../runtime/image/mod.ts";
 import { AbortScope } from "../runtime/lib/async.ts";
 import { exists } from "../runtime/lib/files.ts";
 import type { Log } from "../runtime/lib/log.ts";
@@ -406,9 +406,4 @@ function proxySettings(config: AgentConfig) {
     // from the soft limit to the hard limit.
     openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
   };
-}
-
-/** Returns the path of Docker's configuration, which contains registry credentials. */
-function dockerConfigFile(): string {
-  return `${Deno.env.get("DOCKER_CONFIG") ?? `${Deno.env.get("HOME") ?? "/root"}/.docker`}/config.json`;
 }

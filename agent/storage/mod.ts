@@ -227,6 +227,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     images,
     imageRecords,
     registryLogins,
+    records,
     cluster,
     network,
     engine,

@@ -5,7 +5,7 @@ import { createGrpcTransport } from "@connectrpc/connect-node";
 import { ApiSession, type ApiSessionOptions, dialApi } from "../../agent/api/tls/api_session.ts";
 import type { Dial, Failover } from "./failover.ts";
 import { type LocalTransportOptions, PING_INTERVAL_MS } from "./local_transport.ts";
-import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
+import { openTunnel, proxyFor } from "../../runtime/deno/proxy_tunnel.ts";
 
 export interface Http2ApiOptions
   extends Pick<ApiSessionOptions, "pin" | "ca">, Pick<LocalTransportOptions, "checkServer"> {

@@ -1,5 +1,9 @@
+import type net from "node:net";
 import type tls from "node:tls";
 import { nodeModule } from "./modules.ts";
+
+/** Timeout for establishing a connection, in milliseconds. */
+const CONNECT_MS = 15_000;
 
 /** The part of a socket's internal handle that {@linkcode connectTls} needs. */
 interface Handle {
@@ -18,4 +22,17 @@ export function connectTls(options: tls.ConnectionOptions): tls.TLSSocket {
   const { _handle: handle } = socket as unknown as { _handle: Handle | null };
   const release = () => handle?.setHandle({});
   return socket.once("close", release).once("connect", () => socket.off("close", release));
+}
+
+/**
+ * Waits for a socket to emit `event`. The error listener stays attached afterwards, because an unhandled
+ * socket error would crash the process.
+ */
+export function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
+  const { promise, resolve, reject } = Promise.withResolvers<S>();
+  const timer = setTimeout(() => socket.destroy(new Error("it did not respond in time")), CONNECT_MS);
+  socket.on("error", reject);
+  socket.once("close", () => reject(new Error("the connection was closed during the handshake")));
+  socket.once(event, () => resolve(socket));
+  return promise.finally(() => clearTimeout(timer));
 }

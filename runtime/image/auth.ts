@@ -1,8 +1,10 @@
 import { Buffer } from "node:buffer";
+import { userInfo } from "node:os";
 import { AbortScope } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 import { boundedText } from "./body.ts";
+import { explanationOf } from "./explanation.ts";
 
 /** Timeout for a Docker credential helper, in milliseconds. */
 const HELPER_TIMEOUT_MS = 10_000;
@@ -47,6 +49,16 @@ export function parseChallenges(header: string): Challenge[] {
 /** Returns the value of an `Authorization: Basic` header. */
 export function basicAuthorization(username: string, password: string): string {
   return `Basic ${Buffer.from(`${username}:${password}`, "utf8").toString("base64")}`;
+}
+
+/** Returns the path of Docker's configuration for this process's user, which contains registry credentials. */
+export function dockerConfigFile(): string {
+  return `${Deno.env.get("DOCKER_CONFIG") || `${homeDirectory()}/.docker`}/config.json`;
+}
+
+/** Returns the home directory of this process's user. systemd sets HOME only for services with `User=`. */
+function homeDirectory(): string {
+  return Deno.env.get("HOME") || userInfo().homedir;
 }
 
 /**
@@ -161,6 +173,7 @@ async function askHelper(
   try {
     const child = new Deno.Command(program, {
       args: ["get"],
+      env: { HOME: homeDirectory() },
       stdin: "piped",
       stdout: "piped",
       stderr: "null",
@@ -190,6 +203,8 @@ async function askHelper(
     if (typeof Username !== "string" || typeof Secret !== "string") {
       return refuse("its output has no Username and Secret");
     }
+    // Some helpers, such as pass, respond with empty fields if they have no login.
+    if (Secret === "") return undefined;
     return Username === "<token>"
       ? { kind: "identity-token", token: Secret }
       : { kind: "basic", username: Username, password: Secret };
@@ -219,7 +234,10 @@ export interface Authorization {
 }
 
 /** Sends an HTTP request to the token server for {@linkcode answerChallenge}. */
-export type TokenFetch = (url: URL, init: RequestInit) => Promise<Response>;
+export type TokenFetch = (
+  url: URL,
+  init: { method?: "POST"; headers: Record<string, string>; body?: string },
+) => Promise<Response>;
 
 /**
  * Returns the `Authorization` header that answers a registry's challenge. For the scheme `basic`, the header contains the
@@ -288,14 +306,16 @@ async function readToken(
       `Cannot get a token for registry "${context.registry}" from "${context.realmHost}": ${reason}`,
     );
   };
-  const text = await boundedText(response, MAX_TOKEN_RESPONSE_BYTES);
   if (response.status === 401 || response.status === 403) {
     const reason = context.kind === "anonymous"
       ? "the repository does not exist, or needs a login"
       : "the credentials were rejected";
-    return refuse(`${reason} (status ${response.status})`, "unauthenticated");
+    return refuse(`${reason} (status ${response.status}${await explanationOf(response)})`, "unauthenticated");
   }
-  if (response.status !== 200) return refuse(`status ${response.status}`, "unavailable");
+  if (response.status !== 200) {
+    return refuse(`status ${response.status}${await explanationOf(response)}`, "unavailable");
+  }
+  const text = await boundedText(response, MAX_TOKEN_RESPONSE_BYTES);
   let body: Record<string, unknown> | null;
   try {
     body = JSON.parse(text) as Record<string, unknown> | null;

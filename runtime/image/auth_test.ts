@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { userInfo } from "node:os";
 import { RuntimeError } from "../lib/errors.ts";
 import { basicAuthorization, type Challenge, dockerConfigCredentials, parseChallenges } from "./auth.ts";
 
@@ -123,6 +124,21 @@ Deno.test("credentials come from docker's credential helpers", async (t) => {
     const config = { credsStore: "store", auths: { "r.example": { auth: btoa("u:p") } } };
     assert.equal((await setting.ask(config, "r.example"))?.kind, "basic");
     assert.equal(await setting.ask(config, "other.example"), undefined);
+  });
+  await t.step("empty fields are no login", async () => {
+    await setting.helper("store", `echo '{"ServerURL":"r.example","Username":"","Secret":""}'`);
+    assert.equal(await setting.ask({ credsStore: "store" }, "r.example"), undefined);
+  });
+  await t.step("a helper gets HOME even if the agent has none", async () => {
+    await setting.helper("home", `echo "{\\"Username\\":\\"$HOME\\",\\"Secret\\":\\"s\\"}"`);
+    using restore = new DisposableStack();
+    restore.adopt(Deno.env.get("HOME"), (home) => home !== undefined && Deno.env.set("HOME", home));
+    Deno.env.delete("HOME");
+    assert.deepEqual(await setting.ask({ credsStore: "home" }, "r.example"), {
+      kind: "basic",
+      username: userInfo().homedir,
+      password: "s",
+    });
   });
   const failures: Record<string, [script: string | undefined, reason: RegExp]> = {
     absent: [undefined, /docker-credential-absent is not on PATH/],

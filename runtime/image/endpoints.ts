@@ -2,7 +2,7 @@ import { lookup } from "node:dns/promises";
 import { RuntimeError } from "../lib/errors.ts";
 import { isLoopback } from "../lib/hosts.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
-import { isPrivateAddress } from "../network/private_address.ts";
+import { isInNetwork, isPrivateAddress } from "../network/private_address.ts";
 import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
 /** A registry or one of its mirrors, as an endpoint of the `/v2/` API. */
@@ -19,7 +19,7 @@ export interface Endpoint {
 export interface EndpointOptions {
   /** Base URLs of mirrors by registry host; mirrors are tried before the registry. */
   mirrors: Readonly<Record<string, readonly string[]>>;
-  /** Registry hosts, optionally with a port, for which plain HTTP is allowed. It is always allowed for loopback addresses. */
+  /** Registries that may use plain HTTP or any certificate; see {@linkcode isListedAsInsecure}. */
   insecureRegistries: readonly string[];
 }
 
@@ -149,9 +149,20 @@ function isLocalHost(hostname: string): boolean {
  * insecure registries.
  */
 export function mayBePlain(host: string, insecureRegistries: readonly string[]): boolean {
-  if (insecureRegistries.includes(host)) return true;
-  const name = host.replace(/:\d+$/, "").replace(/^\[|\]$/g, "");
-  return isLoopback(name) || insecureRegistries.includes(name);
+  return isLoopback(nameOf(host)) || isListedAsInsecure(host, insecureRegistries);
+}
+
+/**
+ * Reports whether a `host[:port]` is listed as such, by its name alone, or as an IP address in a listed network.
+ * Names are not resolved, because a forged DNS response would then turn off verification.
+ */
+export function isListedAsInsecure(host: string, insecureRegistries: readonly string[]): boolean {
+  const name = nameOf(host);
+  return insecureRegistries.some((entry) => entry === host || entry === name || isInNetwork(name, entry));
+}
+
+function nameOf(host: string): string {
+  return host.replace(/:\d+$/, "").replace(/^\[|\]$/g, "");
 }
 
 function parseMirror(text: string): URL {

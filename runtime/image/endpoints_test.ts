@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../lib/errors.ts";
-import { endpointsOf, mayBePlain, requireAllowedScheme } from "./endpoints.ts";
+import { endpointsOf, isListedAsInsecure, mayBePlain, requireAllowedScheme } from "./endpoints.ts";
 import { parseReference } from "./reference.ts";
 
 function urls(
@@ -47,6 +47,12 @@ Deno.test("plain HTTP is tried, last, for loopback and listed hosts only", () =>
     "https://plain.example:81",
     "http://plain.example:81",
   ]);
+});
+
+Deno.test("an insecure network covers its addresses, and no names", () => {
+  const hosts = ["10.1.2.3:5000", "[fd00::1]", "11.0.0.1", "10.example", "127.0.0.1"];
+  const listed = hosts.filter((host) => isListedAsInsecure(host, ["10.0.0.0/8", "fd00::/8", "11.0.0.0/99"]));
+  assert.deepEqual(listed, ["10.1.2.3:5000", "[fd00::1]"]);
 });
 
 Deno.test("names that resemble loopback addresses are not treated as such", () => {

@@ -18,6 +18,7 @@ import { fetchConfig, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { deleteOrphanedLeases, withLease } from "./lease.ts";
 import { loadArchive, type LoadOptions } from "./load.ts";
+import type { SharedLogins } from "./logins.ts";
 import {
   chainIds,
   type ConfigFile,
@@ -48,9 +49,10 @@ import { ImageSpace } from "./space.ts";
 import { AbortScope, SingleFlight, sleep } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
-export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
+export { type Credentials, type CredentialStore, dockerConfigCredentials, dockerConfigFile } from "./auth.ts";
 export type { LoadOptions } from "./load.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
+export type { SharedLogins } from "./logins.ts";
 export { type ImageConfig, isDigest } from "./manifest.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
@@ -69,7 +71,7 @@ export interface ImageStoreOptions {
   snapshotter: string;
   /** Base URLs of mirrors by registry host; mirrors are tried before the registry. */
   mirrors: Readonly<Record<string, readonly string[]>>;
-  /** Registry hosts for which plain HTTP is allowed, in addition to loopback addresses. */
+  /** Registries that may use plain HTTP or any certificate. Loopback addresses may always use plain HTTP. */
   insecureRegistries: readonly string[];
   credentials: CredentialStore;
   /** Fraction of a disk's bytes and inodes that images must leave free; none by default. */
@@ -116,7 +118,6 @@ export class ImageStore implements AsyncDisposable {
   readonly #flights = new SingleFlight<void, PullProgress>();
   /** Blobs that this node can send to other nodes. */
   readonly blobs: LocalBlobs;
-  #sharedLogin: (registry: string) => Credentials | undefined = () => undefined;
 
   constructor(options: ImageStoreOptions) {
     this.#options = options;
@@ -128,9 +129,7 @@ export class ImageStore implements AsyncDisposable {
       snapshotter: options.snapshotter,
       diskReserve: options.diskReserve ?? 0,
       host: options.host ?? hostPlatform(),
-      registry: this.#registryClient(async (registry, signal) =>
-        this.#sharedLogin(registry) ?? await options.credentials(registry, signal)
-      ),
+      registry: this.#registryClient(options.credentials),
       downloads,
       blobs: new KeyedLock(),
       chains: new KeyedLock(),
@@ -160,12 +159,9 @@ export class ImageStore implements AsyncDisposable {
 
   readonly reclaim: Reclaim = async (disk, bytes) => await this.#context.reclaim?.(disk, bytes);
 
-  /**
-   * Sets the function that looks up the cluster's shared credentials for a registry. Shared credentials take precedence over the
-   * node's own.
-   */
-  shareLogins(find: (registry: string) => Credentials | undefined): void {
-    this.#sharedLogin = find;
+  /** Sets the cluster's logins, which take precedence over the node's own. */
+  shareLogins(logins: SharedLogins): void {
+    this.#context.registry.shareLogins(logins);
   }
 
   /**

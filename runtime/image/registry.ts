@@ -3,6 +3,12 @@ import { RuntimeError } from "../lib/errors.ts";
 import { answerChallenge, type Authorization, type CredentialStore, parseChallenges } from "./auth.ts";
 import { boundedBytes, decoded } from "./body.ts";
 import {
+  type ConnectionOptions,
+  RegistryConnections,
+  type RegistryRequest,
+  TlsError,
+} from "./connections.ts";
+import {
   type Endpoint,
   type EndpointOptions,
   endpointsOf,
@@ -10,6 +16,7 @@ import {
   requireAllowedTarget,
   requirePublicTarget,
 } from "./endpoints.ts";
+import { isRejection, type Login, type SharedLogins, withLogin } from "./logins.ts";
 import {
   type Descriptor,
   digestOf,
@@ -20,9 +27,9 @@ import {
   MAX_MANIFEST_BYTES,
 } from "./manifest.ts";
 import type { Reference } from "./reference.ts";
+import { refusal, temporaryFailure } from "./refusals.ts";
 import {
   MAX_BLOB_ATTEMPTS,
-  parseRetryAfter,
   retryDelayMs,
   StallGuard,
   TransientError,
@@ -36,13 +43,16 @@ import {
 const STALL_TIMEOUT_MS = 30_000;
 /** Maximum number of redirects that a request follows before it fails. */
 const MAX_REDIRECTS = 5;
+/** Maximum number of times that a request is repeated with other tokens: twice for each server on its way. */
+const MAX_AUTHENTICATIONS = 2 * (MAX_REDIRECTS + 1);
 const MANIFEST_HEADERS = { accept: [...INDEX_TYPES, ...MANIFEST_TYPES].join(", ") };
 /** Maximum size of a token server's response, in bytes. */
 const MAX_TOKEN_BYTES = 1 << 20;
-/** Maximum number of cached tokens. There is one token per repository; when the cache is full, the oldest token is evicted. */
+/** Maximum number of cached tokens. There is one token per repository and server; when the cache is full, the oldest token is evicted. */
 export const MAX_CACHED_TOKENS = 256;
 
-export interface RegistryClientOptions extends EndpointOptions {
+export interface RegistryClientOptions extends EndpointOptions, ConnectionOptions {
+  /** The node's own logins. */
   credentials: CredentialStore;
   stallTimeoutMs?: number;
   /** Waits before a retry; replaced in tests. */
@@ -63,6 +73,18 @@ export interface FetchedManifest {
   nextPage?: string;
 }
 
+/** A GET or HEAD request for a path of a repository. */
+interface RepositoryRequest {
+  reference: Reference;
+  endpoint: Endpoint;
+  path: string;
+  method?: string;
+  headers: Record<string, string>;
+  signal?: AbortSignal;
+}
+
+type Outgoing = Omit<RegistryRequest, "signal"> & { signal?: AbortSignal };
+
 /**
  * Client for pulling images according to the OCI distribution spec. Requests uncompressed responses, because digests refer to the
  * original bytes. Follows redirects itself, so that it does not send credentials to other servers. Has a stall timeout, but no
@@ -70,13 +92,15 @@ export interface FetchedManifest {
  */
 export class RegistryClient implements Disposable {
   #options: RegistryClientOptions;
-  readonly #http = Deno.createHttpClient({ poolIdleTimeout: 15_000 });
-  readonly #tokens = new Map<string, Authorization>();
+  #shared?: SharedLogins;
+  readonly #connections: RegistryConnections;
+  readonly #tokens = new Map<string, Authorization & Pick<Login, "isFallback">>();
   readonly #stallTimeoutMs: number;
   readonly #wait: Wait;
 
   constructor(options: RegistryClientOptions) {
     this.#options = options;
+    this.#connections = new RegistryConnections(options);
     this.#stallTimeoutMs = options.stallTimeoutMs ?? STALL_TIMEOUT_MS;
     this.#wait = options.wait ?? sleep;
   }
@@ -86,8 +110,13 @@ export class RegistryClient implements Disposable {
     this.#options = { ...this.#options, mirrors };
   }
 
+  /** Sets the cluster's logins, which take precedence over the node's own. */
+  shareLogins(logins: SharedLogins): void {
+    this.#shared = logins;
+  }
+
   [Symbol.dispose](): void {
-    this.#http.close();
+    this.#connections[Symbol.dispose]();
   }
 
   /**
@@ -109,7 +138,7 @@ export class RegistryClient implements Disposable {
           isFinal: (error) => endpoint.hasPlainAlternative && !error.isAnswer,
         });
       } catch (error) {
-        if (signal?.aborted) throw error;
+        if (signal?.aborted || speaksOnlyTls(endpoint, error)) throw error;
         failure = preferred(failure, error, endpoint);
       }
     }
@@ -147,6 +176,7 @@ export class RegistryClient implements Disposable {
         if (signal?.aborted) throw error;
         if (error instanceof TransientError && !error.isAnswer) {
           silence = error;
+          if (speaksOnlyTls(endpoint, error)) break;
           continue;
         }
         // The registry may just not support HEAD. If the error has another cause, the GET below reports it.
@@ -213,7 +243,7 @@ export class RegistryClient implements Disposable {
             endpoint.hasPlainAlternative && !isAnswer || endpoint.isMirror && isStall,
         });
       } catch (error) {
-        if (signal?.aborted) throw error;
+        if (signal?.aborted || speaksOnlyTls(endpoint, error)) throw error;
         failure = preferred(failure, error, endpoint);
       }
     }
@@ -292,49 +322,80 @@ export class RegistryClient implements Disposable {
    * Sends a GET or HEAD request for a path of the repository. Authenticates, follows redirects, and throws for every
    * status except 200 and 206.
    */
-  async #get(
+  #get(
     reference: Reference,
     endpoint: Endpoint,
     path: string,
-    options: { method?: string; headers: Record<string, string>; signal?: AbortSignal },
+    options: Pick<RepositoryRequest, "method" | "headers" | "signal">,
   ): Promise<Exchange> {
+    return withLogin((login) => this.#getAs(login, { reference, endpoint, path, ...options }), {
+      reference,
+      host: endpoint.credentialsHost,
+      shared: this.#shared,
+      own: this.#options.credentials,
+      signal: options.signal,
+    });
+  }
+
+  /** Like `#get`, with one login. Each server that the request is redirected to gets only the token that was issued for it. */
+  async #getAs(login: Login, request: RepositoryRequest): Promise<Exchange> {
+    const { reference, endpoint, path, method, headers, signal } = request;
     const base = repositoriesUrl(endpoint);
     const url = new URL(reference.repository === "" ? base : `${base}${reference.repository}/${path}`);
-    const tokenKey = `${endpoint.baseUrl}/${reference.repository}`;
-    const cached = this.#tokens.get(tokenKey);
+    const keyOf = ({ origin }: URL) => `${endpoint.baseUrl}/${reference.repository} ${origin}`;
     // Expiry is checked only for cached tokens. A newly issued token is always used, because some registries
     // issue tokens with a very short lifetime.
-    let token = cached !== undefined && cached.expiresAtMs > Date.now() ? cached : undefined;
-    for (let isFresh = false;;) {
+    const fresh = new Map<string, Authorization>();
+    const authorize = (url: URL) =>
+      fresh.get(keyOf(url)) ?? (login.isFallback ? undefined : this.#cachedToken(keyOf(url), reference));
+    for (let round = 0;; round++) {
       const exchange = await this.#follow(url, {
-        method: options.method,
-        headers: { ...options.headers, ...(token === undefined ? {} : { authorization: token.value }) },
-        signal: options.signal,
-      });
-      const { status } = exchange.response;
+        registry: endpoint.credentialsHost,
+        method,
+        headers,
+        signal,
+      }, authorize);
+      const { response, response: { status }, authorization } = exchange;
       if (status === 200 || status === 206) return exchange;
       using _ = exchange;
-      if (status === 401 && !isFresh) {
-        token = await this.#authenticate(exchange.response, {
-          reference,
-          endpoint,
-          tokenKey,
-          signal: options.signal,
-        });
-        isFresh = true;
-        continue;
-      }
-      if (token !== undefined && !isFresh && (status === 400 || status === 403)) {
+      const key = keyOf(exchange.url);
+      const mayRepeat = !fresh.has(key) && round < MAX_AUTHENTICATIONS;
+      if (authorization !== undefined && mayRepeat && (status === 400 || status === 403)) {
         // Some registries respond with 400 or 403 instead of 401 to a token that expired early.
-        this.#tokens.delete(tokenKey);
-        token = undefined;
+        this.#tokens.delete(key);
         continue;
       }
       // After "429 Too Many Requests", drop the cached token so that the retry authenticates again. A user
       // may have logged in meanwhile to get a higher rate limit.
-      if (status === 429) this.#tokens.delete(tokenKey);
-      throw refusal(exchange.response, reference, path, token?.kind);
+      if (status === 401 || status === 403 || status === 429) this.#tokens.delete(key);
+      // A login is for the registry that the image names. The target of a redirect gets neither that login nor
+      // its own, or any registry could hand out the private images of all others.
+      const isRedirected = exchange.url.origin !== url.origin;
+      try {
+        if (status !== 401 || !mayRepeat || isRedirected && reference.repository === "") {
+          throw await exchange.guard(
+            refusal(response, { reference, path, authorization: authorization?.kind }),
+          );
+        }
+        const token = await this.#authenticate(exchange, {
+          ...request,
+          login: isRedirected ? undefined : login,
+        });
+        fresh.set(key, token);
+        if (this.#tokens.size >= MAX_CACHED_TOKENS) this.#tokens.delete(this.#tokens.keys().next().value!);
+        this.#tokens.set(key, { ...token, isFallback: login.isFallback });
+      } catch (error) {
+        throw isRedirected && isRejection(error)
+          ? redirectRejected(error, { reference, host: exchange.url.host })
+          : error;
+      }
     }
+  }
+
+  #cachedToken(key: string, reference: Reference): Authorization | undefined {
+    const token = this.#tokens.get(key);
+    if (token === undefined || token.expiresAtMs <= Date.now()) return undefined;
+    return token.isFallback && !this.#shared?.allowsFallback(reference) ? undefined : token;
   }
 
   /**
@@ -351,12 +412,16 @@ export class RegistryClient implements Disposable {
     await untilAborted(requirePublicTarget(from, to, options), signal);
   }
 
+  /** Answers the challenge of a response. Without `login`, the server is the target of a redirect, and is asked anonymously. */
   async #authenticate(
-    response: Response,
-    context: { reference: Reference; endpoint: Endpoint; tokenKey: string; signal?: AbortSignal },
+    { response, url: challenger }: Exchange,
+    { reference, endpoint, login, signal }: RepositoryRequest & { login?: Login },
   ): Promise<Authorization> {
-    const { reference, endpoint, tokenKey, signal } = context;
-    const registry = endpoint.credentialsHost;
+    const registry = login === undefined ? challenger.host : endpoint.credentialsHost;
+    // A redirect can lead to a repository with another name.
+    const redirected = login === undefined
+      ? /^\/v2\/(.+)\/\w+\/[^/]+$/.exec(challenger.pathname)?.[1]
+      : undefined;
     const challenge = parseChallenges(response.headers.get("www-authenticate") ?? "")[0];
     if (challenge === undefined) {
       throw new RuntimeError(
@@ -364,25 +429,22 @@ export class RegistryClient implements Disposable {
         `Cannot use registry "${registry}": it offers no supported authentication scheme`,
       );
     }
-    const authorization = await answerChallenge(challenge, {
+    return await answerChallenge(challenge, {
       registry,
-      repository: reference.repository,
-      credentials: await this.#options.credentials(registry, signal),
+      repository: redirected ?? reference.repository,
+      credentials: await login?.credentials(),
       nowMs: Date.now(),
       signal,
       fetch: async (url, init) => {
-        await this.#requireAllowed(new URL(endpoint.baseUrl), url, {
-          what: "names a token service at",
-          signal,
-        });
-        const headers = init.headers as Record<string, string>;
+        await this.#requireAllowed(challenger, url, { what: "names a token service at", signal });
+        const outgoing = { ...init, registry: endpoint.credentialsHost, signal };
         const exchange = init.method === "POST"
-          ? await this.#send(url, { ...init, signal })
-          : await this.#follow(url, { headers, signal });
+          ? await this.#send(url, outgoing)
+          : await this.#follow(url, outgoing);
         // Close the HTTP request when this function returns. The response's body has been read completely by
         // then.
         using _ = exchange;
-        const temporary = temporaryFailure(exchange.response, "the token service");
+        const temporary = await exchange.guard(temporaryFailure(exchange.response, "the token service"));
         if (temporary !== undefined) throw temporary;
         const bytes = decoded(
           await exchange.guard(boundedBytes(exchange.response, MAX_TOKEN_BYTES, "the token")),
@@ -391,20 +453,26 @@ export class RegistryClient implements Disposable {
         return new Response(new Uint8Array(bytes), { status: exchange.response.status });
       },
     });
-    this.#tokens.delete(tokenKey);
-    if (this.#tokens.size >= MAX_CACHED_TOKENS) this.#tokens.delete(this.#tokens.keys().next().value!);
-    this.#tokens.set(tokenKey, authorization);
-    return authorization;
   }
 
+  /**
+   * Sends a request, and follows its redirects. An `authorization` among the headers stays with the first origin.
+   * `authorize` returns the token for each URL on the way.
+   */
   async #follow(
     start: URL,
-    init: { method?: string; headers: Record<string, string>; signal?: AbortSignal },
+    init: Outgoing,
+    authorize?: (url: URL) => Authorization | undefined,
   ): Promise<Exchange> {
     let url = start;
     let headers = init.headers;
     for (let hops = 0;; hops++) {
-      const exchange = await this.#send(url, { ...init, headers });
+      const token = authorize?.(url);
+      const exchange = await this.#send(url, {
+        ...init,
+        headers: { ...headers, ...token && { authorization: token.value } },
+      });
+      exchange.authorization = token;
       const location = exchange.response.headers.get("location");
       if (![301, 302, 303, 307, 308].includes(exchange.response.status) || location === null) return exchange;
       using _ = exchange;
@@ -430,15 +498,14 @@ export class RegistryClient implements Disposable {
     }
   }
 
-  async #send(url: URL, init: Omit<RequestInit, "signal"> & { signal?: AbortSignal }): Promise<Exchange> {
+  async #send(url: URL, init: Outgoing): Promise<Exchange> {
     const exchange = new Exchange(this.#stallTimeoutMs, init.signal);
     try {
-      const headers = new Headers(init.headers);
       // Prevents compressed responses. Deno would decompress them, but digests refer to the original bytes.
-      headers.set("accept-encoding", "identity");
-      headers.set("user-agent", "hypercore");
+      const headers = { ...init.headers, "accept-encoding": "identity", "user-agent": "hypercore" };
+      exchange.url = url;
       exchange.response = await exchange.guard(
-        fetch(url, { ...init, headers, redirect: "manual", client: this.#http, signal: exchange.signal }),
+        this.#connections.send(url, { ...init, headers, signal: exchange.signal }),
       );
     } catch (error) {
       exchange[Symbol.dispose]();
@@ -455,6 +522,16 @@ function fallbacks(first: Endpoint, all: readonly Endpoint[]): Endpoint[] {
 }
 
 /**
+ * Reports whether an error of an HTTPS endpoint shows that plain HTTP need not be tried, because the same port
+ * speaks TLS. A host without a port has two ports, of which only the plain one may be the registry.
+ */
+function speaksOnlyTls({ baseUrl, hasPlainAlternative }: Endpoint, error: unknown): boolean {
+  if (!hasPlainAlternative || !/:\d+$/.test(baseUrl)) return false;
+  const reason = error instanceof RuntimeError && error.cause instanceof TransientError ? error.cause : error;
+  return !(reason instanceof TransientError) || reason.isAnswer || reason instanceof TlsError;
+}
+
+/**
  * Returns the more informative of two errors from different endpoints. Prefers an error response to a missing response, and an
  * error of the registry to an error of a mirror. `endpoint` is the source of the later error.
  */
@@ -467,6 +544,9 @@ function preferred(earlier: unknown, later: unknown, endpoint: Endpoint): unknow
 
 /** An HTTP request and its response, with a stall timeout. Disposal aborts both. */
 export class Exchange extends StallGuard {
+  url!: URL;
+  /** The token that the request was sent with. */
+  authorization?: Authorization;
   response!: Response;
 
   /** Yields the response body. The timeout applies only while waiting for the peer, not while the consumer is busy. */
@@ -500,53 +580,16 @@ export function startOf(response: Response, wanted: number, what: string): numbe
   return Number(start);
 }
 
-/**
- * Returns a retryable error if a response's status indicates an overload or an outage. That includes the
- * non-standard statuses above 511 that CDNs use. `server` names the sender in the error.
- */
-function temporaryFailure({ status, headers }: Response, server: string): TransientError | undefined {
-  if (status < 500 && status !== 408 && status !== 429) return undefined;
-  const afterMs = parseRetryAfter(headers.get("retry-after"), Date.now());
-  const hint = status === 429 ? " (too many requests; a login can raise the limit)" : "";
-  return new TransientError(`${server} responded with status ${status}${hint}`, { afterMs, isAnswer: true });
-}
-
-/**
- * Returns the error for a registry's response with a status other than 200 and 206. `path` is the requested path in the
- * repository. A `reference` without a repository means that the request only checked the credentials. `authorization` is absent if the
- * request had none.
- */
-export function refusal(
-  response: Response,
-  reference: Reference,
-  path: string,
-  authorization?: Authorization["kind"],
-): Error {
-  const { status } = response;
-  const isLogin = reference.repository === "";
-  const what = isLogin
-    ? `Cannot log in to registry "${reference.registry}"`
-    : `Cannot pull image "${reference.name}"`;
-  const temporary = temporaryFailure(response, "the registry");
-  if (temporary !== undefined) return temporary;
-  if (status === 401 || status === 403) {
-    const reason = authorization === undefined
-      ? "the registry requires credentials"
-      : isLogin || authorization === "password"
-      ? "the registry rejected the credentials"
-      // Registries do not reveal whether the repository is missing or access is denied.
-      : `the repository does not exist, or ${
-        authorization === "anonymous" ? "needs a login" : "the credentials give no access to it"
-      }`;
-    return new RuntimeError("unauthenticated", `${what}: ${reason} (status ${status})`);
-  }
-  if (status === 404 && !isLogin) {
-    return new RuntimeError(
-      "not-found",
-      `${what}: the registry has no ${
-        path.startsWith("manifests/") ? "such image" : path.replace("blobs/", "blob ")
-      }`,
-    );
-  }
-  return new RuntimeError("failed", `${what}: the registry responded with status ${status}`);
+/** Returns the error for a request that the target of a redirect has rejected. No login could change that. */
+function redirectRejected(
+  cause: RuntimeError,
+  { reference, host }: { reference: Reference; host: string },
+): RuntimeError {
+  const remedy =
+    "Logins do not follow redirects, so use that host in the name of a private image, and log in to that host";
+  return new RuntimeError(
+    "precondition",
+    `${cause.message}. Registry "${reference.registry}" redirects to "${host}". ${remedy}`,
+    { cause },
+  );
 }

@@ -67,7 +67,10 @@ Deno.test("a missing or private repository is explained, depending on the creden
   using anonymous = new TestRegistryClient();
   await assert.rejects(
     anonymous.manifest(name),
-    refusal("unauthenticated", /: the repository does not exist, or needs a login \(status 401\)$/),
+    refusal(
+      "unauthenticated",
+      /: the repository does not exist, or needs a login \(status 401\); your "docker login"/,
+    ),
   );
   using user = new TestRegistryClient({ login: SECRET });
   await assert.rejects(

@@ -143,7 +143,7 @@ export class StallGuard implements Disposable {
 }
 
 /** Returns the innermost cause of a failed fetch without the URL, whose query may contain a secret. */
-function innermostReason(error: unknown): string {
+export function innermostReason(error: unknown): string {
   let inner = error;
   while (inner instanceof Error && inner.cause instanceof Error) inner = inner.cause;
   return (inner as Error).message.replace(/^error sending request for url \([^)]*\): /, "");

@@ -44,7 +44,6 @@ Deno.test("certificates are verified, and HTTPS is never downgraded", async (t) 
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const [key, cert] = [`${dir}/key.pem`, `${dir}/cert.pem`];
-  // The authority has its own certificate, because Deno rejects one that is both authority and server.
   const subject = [
     "-subj",
     "/CN=test",
@@ -56,7 +55,18 @@ Deno.test("certificates are verified, and HTTPS is never downgraded", async (t) 
     "ec_paramgen_curve:P-256",
     "-nodes",
   ];
-  await must("openssl", "req", "-x509", ...subject, "-keyout", `${dir}/ca.key`, "-out", `${dir}/ca.pem`);
+  await must(
+    "openssl",
+    "req",
+    "-x509",
+    ...subject,
+    "-addext",
+    "subjectAltName=IP:127.0.0.1",
+    "-keyout",
+    `${dir}/ca.key`,
+    "-out",
+    `${dir}/ca.pem`,
+  );
   await must(
     "openssl",
     "req",
@@ -102,6 +112,16 @@ Deno.test("certificates are verified, and HTTPS is never downgraded", async (t) 
       await fetchManifest(name, undefined, { SSL_CERT_DIR: `/none:${dir}` }),
       IMAGE.manifest.digest,
     );
+  });
+  await t.step("a self-signed one that the machine trusts", async () => {
+    const [cert, key] = await Promise.all(
+      ["ca.pem", "ca.key"].map((name) => Deno.readTextFile(`${dir}/${name}`)),
+    );
+    await using own = startFaultRegistry({ tls: { cert, key } });
+    const digest = await fetchManifest(own.add(IMAGE, "test/a:1"), undefined, {
+      SSL_CERT_FILE: `${dir}/ca.pem`,
+    });
+    assert.equal(digest, IMAGE.manifest.digest);
   });
   await t.step("a machine without a list of authorities", async () => {
     assert.equal(

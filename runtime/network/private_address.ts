@@ -68,6 +68,18 @@ export function isPrivateAddress(address: string): boolean {
   return address.includes(":") ? isPrivateIpv6(address) : isPrivateIpv4(address);
 }
 
+/** Reports whether `address` is an IP address in a network, which is given as an address or in CIDR notation. */
+export function isInNetwork(address: string, network: string): boolean {
+  const { isIP } = nodeModule("node:net");
+  const version = isIP(address);
+  const [family, bits] = version === 4 ? ["ipv4", 32] as const : ["ipv6", 128] as const;
+  const [first, prefix = `${bits}`] = network.split("/");
+  if (version === 0 || isIP(first) !== version || !/^\d+$/.test(prefix) || Number(prefix) > bits) {
+    return false;
+  }
+  return subnets(family, [`${first}/${prefix}`]).check(address, family);
+}
+
 /**
  * Returns a function that tests whether an address is in one of these networks. It loads `node:net` only on
  * first use, because most of the proxy's workers never call it.

@@ -4,6 +4,7 @@ import net, { isIP } from "node:net";
 import type { Duplex } from "node:stream";
 import tls from "node:tls";
 import { machineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
+import { opened } from "../../../runtime/deno/tls_connect.ts";
 import { bareHost } from "../../../runtime/lib/hosts.ts";
 import { pinOf } from "./key_pin.ts";
 import {
@@ -12,9 +13,6 @@ import {
   type Http2LinkOptions,
   requestOver,
 } from "../../../runtime/http2_link.ts";
-
-/** Timeout for connecting to an agent's API, in milliseconds. */
-const CONNECT_MS = 15_000;
 
 export interface ApiSessionOptions extends Http2LinkOptions {
   /**
@@ -147,17 +145,4 @@ async function openTls(
   if (signal?.aborted) queueMicrotask(cancel);
   signal?.addEventListener("abort", cancel);
   return await opened(socket, "secureConnect");
-}
-
-/**
- * Waits for a socket to emit `event`. The error listener stays attached afterwards, because an unhandled
- * socket error would crash the process.
- */
-export function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
-  const { promise, resolve, reject } = Promise.withResolvers<S>();
-  const timer = setTimeout(() => socket.destroy(new Error("it did not respond in time")), CONNECT_MS);
-  socket.on("error", reject);
-  socket.once("close", () => reject(new Error("the connection was closed during the handshake")));
-  socket.once(event, () => resolve(socket));
-  return promise.finally(() => clearTimeout(timer));
 }

@@ -8,6 +8,7 @@ import type {
   LocalBlobs,
   PullProgress,
   RemoveUnusedOptions,
+  SharedLogins,
   StoredImage,
 } from "../../../runtime/image/mod.ts";
 
@@ -87,11 +88,8 @@ export interface Images {
   readonly blobs?: Pick<LocalBlobs, "present" | "open">;
   /** Makes the other nodes available as sources of images, in addition to registries. */
   joinMembers?(members: ImageMembers): void;
-  /**
-   * Sets the function that returns the cluster-wide credentials for a registry. They take precedence over this node's own
-   * credentials.
-   */
-  shareLogins?(find: (registry: string) => Credentials | undefined): void;
+  /** Sets the cluster's logins, which take precedence over this node's own. */
+  shareLogins?(logins: SharedLogins): void;
   /** Checks credentials for a registry. Throws if the registry rejects them or does not respond. */
   checkLogin?(registry: string, credentials: Credentials, signal?: AbortSignal): Promise<void>;
 }

@@ -24,6 +24,7 @@ import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { rules } from "../../rpc/scope.ts";
+import type { Records } from "../../cluster/records/records.ts";
 import type { RegistryLogins } from "../../cluster/secrets/registry_logins.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { blobService, Fetchers } from "./blob_service.ts";
@@ -34,6 +35,7 @@ import type { Images } from "./images.ts";
 import { MemberImages } from "./member_images.ts";
 import { requireBuiltImage, requireOwnBuild, ScopedImages } from "./scoped_images.ts";
 import { SharedImages } from "./shared_images.ts";
+import { sharedLogins } from "./shared_logins.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
 export interface ShareImagesOptions
@@ -43,6 +45,7 @@ export interface ShareImagesOptions
   images: Images;
   imageRecords: ImageRecords;
   registryLogins: RegistryLogins;
+  records: Records;
   cluster: Cluster;
   network: PeerNetwork;
   engine: ContainerEngine;
@@ -78,7 +81,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     log,
   });
   images.whenFull?.(garbage.reclaim);
-  images.shareLogins?.((registry) => registryLogins.find(registry));
+  images.shareLogins?.(sharedLogins(registryLogins, options.records));
   const peerApis = [];
   if (images.blobs !== undefined) {
     const fetchers = new Fetchers();

@@ -1,16 +1,23 @@
+/**
+ * Connections through an HTTP proxy. Only `fetch` follows HTTPS_PROXY in Deno, so callers of `node:tls` open the
+ * tunnel themselves. This file can be removed when no caller needs `node:tls` to reach other networks.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
-import net, { BlockList, isIP } from "node:net";
+import net, { isIP } from "node:net";
 import { unescape } from "node:querystring";
-import { opened } from "../../agent/api/tls/api_session.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
-import { bareHost } from "../../runtime/lib/hosts.ts";
-import { proxySettingsOf } from "../../runtime/lib/proxy_settings.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { bareHost } from "../lib/hosts.ts";
+import { proxySettingsOf } from "../lib/proxy_settings.ts";
+import { isInNetwork } from "../network/private_address.ts";
+import { opened } from "./tls_connect.ts";
 
 /** Maximum size of the header of a proxy's response, in bytes. */
 const MAX_HEAD_BYTES = 16 << 10;
 
 /**
- * Returns the HTTP proxy for connecting to an agent's API. Returns undefined if the API is on this machine,
+ * Returns the HTTP proxy for connecting to a server. Returns undefined if the server is on this machine,
  * does not use TLS, or matches NO_PROXY. `ownAddresses` are this machine's IP addresses. Throws `invalid` for
  * an invalid proxy variable.
  */
@@ -68,10 +75,5 @@ function readResponse(socket: net.Socket): void {
  */
 function covers(entry: string, host: string): boolean {
   if (isIP(host) === 0) return entry === "*" || host === entry || host.endsWith(`.${entry}`);
-  const [family, bits] = isIP(host) === 4 ? ["ipv4", 32] as const : ["ipv6", 128] as const;
-  const [address, prefix = `${bits}`] = entry.split("/");
-  if (isIP(address) !== isIP(host) || !/^\d+$/.test(prefix) || Number(prefix) > bits) return false;
-  const network = new BlockList();
-  network.addSubnet(address, Number(prefix), family);
-  return network.check(host, family);
+  return isInNetwork(host, entry);
 }
