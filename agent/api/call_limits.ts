@@ -7,6 +7,13 @@ import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
  * HTTP 413.
  */
 export const MAX_MESSAGE_BYTES = 4 << 20;
+/** Maximum number of objects in a request, such as services and mounts. A request with more gets `resource_exhausted`. */
+export const MAX_REQUEST_OBJECTS = 32_768;
+/**
+ * Maximum number of values in a request. It is twice the number of variables that an application's services can
+ * have. A request with more gets `resource_exhausted`.
+ */
+export const MAX_REQUEST_VALUES = 262_144;
 /** Maximum burst of calls that one token can make on a node. Further calls get `resource_exhausted`. */
 export const MAX_CALL_BURST = 2_000;
 /** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
 import type { DescMessage } from "@bufbuild/protobuf";
-import { Code, createConnectRouter, createContextValues } from "@connectrpc/connect";
+import { Code, ConnectError, createConnectRouter, createContextValues } from "@connectrpc/connect";
 import {
   compressionGzip,
   universalRequestFromNodeRequest,
@@ -46,6 +46,7 @@ import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { answerInLines, isPlainStream } from "./plain_streams.ts";
 import { requestFromJson } from "./request_json.ts";
+import { countJson, withCountedBody } from "./request_size.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
 import { announceNodes } from "./tls/api_nodes.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
@@ -213,7 +214,7 @@ async function answer(
   // For clients on this machine, compression always takes longer than the transfer.
   if (isLoopback(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
   const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
-  const asked = { ...universal, signal };
+  const asked = withCountedBody({ ...universal, signal }, handler.method);
   const answerPlainly = isRollout(handler.method) ? answerRollout : answerInLines;
   const answered = isPlain
     ? await answerPlainly(handler, asked)
@@ -292,8 +293,6 @@ const REFUSAL_CODES: Readonly<Record<AccessRefusal["kind"], Code>> = {
   "limit": Code.ResourceExhausted,
 };
 
-class TooLarge extends Error {}
-
 /** Reports whether a request is an uncompressed unary Connect call in JSON. {@linkcode readBody} parses the body of such calls. */
 function isPlainJson({ headers }: Request): boolean {
   const encoding = headers["content-encoding"] ?? "identity";
@@ -315,8 +314,10 @@ async function readBody(
     requestFromJson(schema, body);
     return { body };
   } catch (error) {
+    if (error instanceof ConnectError) {
+      return { refusal: { code: error.code, status: 413, message: error.rawMessage } };
+    }
     const { message } = error as Error;
-    if (error instanceof TooLarge) return { refusal: { code: Code.ResourceExhausted, status: 413, message } };
     return { refusal: { code: Code.InvalidArgument, message: `Cannot read the request body: ${message}` } };
   }
 }
@@ -327,11 +328,16 @@ async function readJson(request: Request): Promise<unknown> {
   for await (const chunk of request as AsyncIterable<Uint8Array>) {
     length += chunk.length;
     if (length > MAX_MESSAGE_BYTES) {
-      throw new TooLarge(`Cannot read the request body: at most ${MAX_MESSAGE_BYTES} bytes`);
+      throw new ConnectError(
+        `Cannot read the request body: at most ${MAX_MESSAGE_BYTES} bytes`,
+        Code.ResourceExhausted,
+      );
     }
     chunks.push(chunk);
   }
-  const value = parseStrictJson(Buffer.concat(chunks, length));
+  const data = Buffer.concat(chunks, length);
+  countJson(data);
+  const value = parseStrictJson(data);
   if (value === null) throw new Error("it is null, an object is needed");
   return value;
 }
