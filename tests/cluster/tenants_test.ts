@@ -161,6 +161,11 @@ Deno.test("a scope is a tenant", async (t) => {
       assert.match(await run(acme, `secret ${verb} zeta-web_key`, 1), /with this token/);
     }
     const secrets = new SecretRecords(n1.running.records);
+    const large = ["acme-a", "acme-b", "acme-c"];
+    for (const name of large) await secrets.set(name, new Uint8Array(400_000));
+    assert.match(await run(acme, "secret set acme-more", 1), /bytes of secrets, and the limit is 1048576/);
+    await run(acme, "secret set acme-web_key");
+    for (const name of large) await secrets.remove(name);
     await Promise.all(
       Array.from({ length: MAX_SCOPE_SECRETS }, (_, at) => secrets.set(`zeta-${at}`, new Uint8Array(1))),
     );

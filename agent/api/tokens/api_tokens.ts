@@ -9,7 +9,12 @@ import {
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
-import { isExpired, storedTokens, TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import {
+  isExpired,
+  MAX_API_TOKENS,
+  storedTokens,
+  TOKEN_PREFIX,
+} from "../../cluster/secrets/token_records.ts";
 import { UnfinishedPurges } from "../../operations/purge/unfinished_purges.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeKey, scopesOverlap } from "../../spec/scope_names.ts";
@@ -105,6 +110,10 @@ export class ApiTokens {
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !isExpired(before, this.#nowMs());
     if (isTaken) throw new RuntimeError("already-exists", `Cannot create token "${name}": it exists already`);
+    if (before === undefined && this.#records.list(TOKEN_PREFIX).length >= MAX_API_TOKENS) {
+      const reason = `the limit of ${MAX_API_TOKENS} tokens is reached; remove expired and unused ones`;
+      throw new RuntimeError("exhausted", `Cannot create token "${name}": ${reason}`);
+    }
     if (scope !== "" && !options.allowsOverlap) {
       validated("create", name, () => checkOverlap(scope, this.#valid()));
       const purged = new UnfinishedPurges(this.#records).list().find((each) => scopesOverlap(each, scope));

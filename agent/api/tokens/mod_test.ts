@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { TokenRecordSchema, UpdateTokenRequestSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
+import { MAX_API_TOKENS } from "../../cluster/secrets/token_records.ts";
 import { MAX_GRANTS } from "../scope.ts";
 import { ApiTokens, type NewToken } from "./api_tokens.ts";
 import { MAX_TOKEN_TTL_MS } from "./token_rules.ts";
@@ -32,6 +33,21 @@ Deno.test("a token is valid until it expires, and then its name is free", async 
   await tokens.remove("ann");
   assert.equal(tokens.principalOf(next), undefined);
   await assert.rejects(tokens.remove("ann"), { code: "not-found" });
+});
+
+Deno.test("rule 8: the number of tokens is limited, but an expired one can be replaced", async () => {
+  await using records = await memoryStore();
+  let nowMs = 0;
+  const tokens = new ApiTokens(records, () => nowMs);
+  await tokens.create(ANN);
+  const stored = records.get("api-token/ann")!;
+  records.list = () => Array(MAX_API_TOKENS).fill(stored);
+  nowMs += ANN.ttlMs;
+  await assert.rejects(tokens.create({ ...ANN, name: "bob" }), {
+    code: "exhausted",
+    message: /10000 tokens/,
+  });
+  await tokens.create(ANN);
 });
 
 Deno.test("only the whole secret of a token is accepted, and only its hash is stored", async () => {

@@ -20,7 +20,7 @@ import type { RecordStore } from "../records/records.ts";
 import { changes, clientApi, OWN_DATA, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { RegistryLogins } from "./registry_logins.ts";
-import { SecretRecords } from "./secret_records.ts";
+import { SecretRecords, type StoredSecret } from "./secret_records.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { rules, type Scope } from "../../rpc/scope.ts";
 
@@ -28,6 +28,11 @@ import { rules, type Scope } from "../../rpc/scope.ts";
 const MAX_NAMED_USERS = 8;
 /** Maximum number of secrets in a scope. At the limit, its tokens get `resource_exhausted` for a new name. */
 export const MAX_SCOPE_SECRETS = 128;
+/**
+ * Maximum total size of a scope's secrets, in bytes, so that no tenant fills the cluster's quota. Beyond it,
+ * its tokens get `resource_exhausted`, unless a value does not grow.
+ */
+export const MAX_SCOPE_SECRET_BYTES = 1 << 20;
 
 export interface SecretsOptions {
   records: RecordStore;
@@ -80,6 +85,21 @@ function ownSecret({ name }: { name: string }, scope: Scope): void {
   scope.requireResource("secret", name);
 }
 
+/** Returns why a scope with the secrets `own` has no room for a value; undefined if it has. */
+function scopeProblem(
+  own: readonly StoredSecret[],
+  { name, bytes }: Pick<StoredSecret, "name" | "bytes">,
+): string | undefined {
+  const replaced = own.find((each) => each.name === name);
+  if (replaced === undefined && own.length >= MAX_SCOPE_SECRETS) {
+    return `has ${MAX_SCOPE_SECRETS} secrets already`;
+  }
+  const growth = bytes - (replaced?.bytes ?? 0);
+  const total = own.reduce((sum, each) => sum + each.bytes, growth);
+  if (growth <= 0 || total <= MAX_SCOPE_SECRET_BYTES) return undefined;
+  return `would have ${total} bytes of secrets, and the limit is ${MAX_SCOPE_SECRET_BYTES}`;
+}
+
 /** Returns the API service for secrets and registry credentials. No response contains a secret value or password. */
 function secretService(
   secrets: SecretRecords,
@@ -93,11 +113,9 @@ function secretService(
   return {
     async set({ name, value }, context) {
       const scope = scopeOf(context);
-      const own = scope === undefined ? [] : listFor(scope);
-      if (own.length >= MAX_SCOPE_SECRETS && !own.some((each) => each.name === name)) {
-        const reason = `the scope "${
-          scope!.name
-        }" has ${MAX_SCOPE_SECRETS} secrets already; remove unused ones`;
+      const problem = scope && scopeProblem(listFor(scope), { name, bytes: value.length });
+      if (problem !== undefined) {
+        const reason = `the scope "${scope!.name}" ${problem}; remove unused ones`;
         throw new RuntimeError("exhausted", `Cannot set secret "${name.slice(0, 64)}": ${reason}`);
       }
       await secrets.set(name, value);

@@ -98,7 +98,7 @@ Deno.test("secrets are sealed, and those in use cannot be removed", async () => 
 });
 
 Deno.test("rule 8: the number, names and sizes of secrets are limited", async () => {
-  const { set } = await startService();
+  const { records, set } = await startService();
   const value = utf8.encode("v");
   for (const name of ["", "a/b", "-a", "a".repeat(65), "a=b", "ä"]) {
     await assert.rejects(set(name, value), { code: "invalid", message: /a name has 1 to 64 letters/ });
@@ -106,9 +106,10 @@ Deno.test("rule 8: the number, names and sizes of secrets are limited", async ()
   await assert.rejects(set("a", new Uint8Array()), { code: "invalid", message: /its value is empty/ });
   await assert.rejects(set("a", new Uint8Array(MAX_SECRET_BYTES + 1)), { code: "invalid" });
   await set("s0", new Uint8Array(MAX_SECRET_BYTES));
-  await Promise.all(Array.from({ length: MAX_SECRETS - 1 }, (_, i) => set(`s${i + 1}`, value)));
+  const stored = records.get("secret/s0")!;
+  records.list = () => Array(MAX_SECRETS).fill(stored);
   await assert.rejects(set("one-more", value), { code: "exhausted" });
-  await set("s1", utf8.encode("replaced"));
+  await set("s0", utf8.encode("replaced"));
 });
 
 Deno.test("rule 8: registry credentials are stored if the registry accepts them, and limited in number", async () => {

@@ -2,9 +2,10 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
+import { SEALING_BYTES } from "../records/wire.ts";
 
 /** Maximum number of secrets in the cluster. Creating more is rejected. */
-export const MAX_SECRETS = 1_024;
+export const MAX_SECRETS = 32_768;
 /** Maximum size of a secret's value, in bytes, as in Docker. A larger value fails with `invalid_argument`. */
 export const MAX_SECRET_BYTES = 512_000;
 
@@ -13,6 +14,8 @@ export interface StoredSecret {
   name: string;
   /** Time of the last change, in milliseconds since the Unix epoch. */
   changedAtMs: number;
+  /** Size of the value. */
+  bytes: number;
 }
 
 /** Secrets of workloads, in encrypted records that all members store. */
@@ -25,9 +28,10 @@ export class SecretRecords {
 
   /** Returns all secrets, ordered by name. */
   list(): StoredSecret[] {
-    return this.#records.list(SECRET_PREFIX).map(({ key, atMs }) => ({
+    return this.#records.list(SECRET_PREFIX).map(({ key, atMs, value }) => ({
       name: key.slice(SECRET_PREFIX.length),
       changedAtMs: atMs,
+      bytes: value!.length - SEALING_BYTES,
     }));
   }
 
@@ -44,7 +48,7 @@ export class SecretRecords {
       refuse("invalid", `its value has ${value.length} bytes, the limit is ${MAX_SECRET_BYTES}`);
     }
     const isNew = this.#records.get(secretKey(name)) === undefined;
-    if (isNew && this.list().length >= MAX_SECRETS) {
+    if (isNew && this.#records.list(SECRET_PREFIX).length >= MAX_SECRETS) {
       refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached; remove unused ones`);
     }
     await this.#records.put(secretKey(name), value, { isSecret: true });

@@ -5,6 +5,8 @@ import { type ApiToken, TokenRecordSchema } from "../../../proto/gen/hypercore/v
 import type { Records } from "../records/records.ts";
 
 export const TOKEN_PREFIX = "api-token/";
+/** Maximum number of API tokens in the cluster, including expired ones. Creating more is rejected. */
+export const MAX_API_TOKENS = 10_000;
 
 /** Returns all tokens that are not quarantined, including expired ones, ordered by name. */
 export function storedTokens(records: Pick<Records, "list" | "read">): ApiToken[] {

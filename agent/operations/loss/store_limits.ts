@@ -1,6 +1,7 @@
 import { QUOTA_NAMES, QUOTAS } from "../../cluster/records/core/quotas.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
+import { MAX_API_TOKENS, TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
 import { MAX_APPLICATIONS } from "../../scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
@@ -10,6 +11,12 @@ import type { LimitUse } from "../../spec/limits.ts";
 const COUNTED = [
   { name: "applications", prefix: "app/", max: MAX_APPLICATIONS, remedy: "remove unused applications" },
   { name: "secrets", prefix: "secret/", max: MAX_SECRETS, remedy: "remove unused secrets" },
+  {
+    name: "API tokens",
+    prefix: TOKEN_PREFIX,
+    max: MAX_API_TOKENS,
+    remedy: "remove expired and unused tokens",
+  },
   { name: "schedules", prefix: "schedule/", max: MAX_SCHEDULES, remedy: "remove unused schedules" },
   {
     name: "certificates",

@@ -28,8 +28,8 @@ import { TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 
 /** Size of a certificate chain in PEM: a leaf and two intermediates. */
 const CHAIN_BYTES = 5_000;
-/** Size of a secret, such as an RSA key in PEM. */
-const SECRET_BYTES = 4_096;
+/** Average size of a secret: most are passwords, and one in eight is an RSA key in PEM. */
+const SECRET_BYTES = 512;
 const NOW_MS = Date.UTC(2030, 0, 1);
 
 /** A record to write; a tombstone if it has no value. */

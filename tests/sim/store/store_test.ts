@@ -4,6 +4,7 @@ import { MAX_JOIN_TOKENS } from "../../../agent/cluster/members/enrolled_nodes.t
 import { PARTS, TOMBSTONE_SHARE } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTA_NAMES, QUOTAS, usageOfAll } from "../../../agent/cluster/records/core/quotas.ts";
 import { MAX_REGISTRIES } from "../../../agent/cluster/secrets/registry_logins.ts";
+import { MAX_API_TOKENS } from "../../../agent/cluster/secrets/token_records.ts";
 import { MAX_SECRETS } from "../../../agent/cluster/secrets/secret_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../../agent/network/certificates/domain_routes.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "../../../agent/scheduling/apps/core/limits.ts";
@@ -21,7 +22,6 @@ const START_MS = Date.UTC(2030, 0, 1);
 /** What docs/development/records.md promises beyond the limits that have a constant. */
 const PROMISED = {
   revokedNodes: 4_096,
-  apiTokens: 10_000,
   volumes: 16_384,
   requests: 40_000,
 };
@@ -45,7 +45,7 @@ Deno.test("the maxima of all features fit into the record store together", async
     secret: MAX_SECRETS,
     certificate: MAX_SECURED_DOMAINS,
     schedule: MAX_SCHEDULES,
-    apiToken: PROMISED.apiTokens,
+    apiToken: MAX_API_TOKENS,
     registry: MAX_REGISTRIES,
     image: MAX_LOADED_IMAGES,
     volume: PROMISED.volumes,
