@@ -1,15 +1,23 @@
 /**
- * Keeps this node from going back to release 0.4.0 once an application depends on a protection that 0.4.0 lacks. The guard
- * then raises the version of the data directory, which both `upgrade` and an agent of 0.4.0 check. See docs/guides/upgrade.md.
+ * Keeps this node from going back to release 0.4.0 once an application depends on a protection that 0.4.0 lacks, and to
+ * 0.5.0 once an application or workload exceeds the limits of that release. The guard then raises the version of the
+ * data directory, which both `upgrade` and the earlier agent check. See docs/guides/upgrade.md.
  *
  * @module
  */
 import { Mutex } from "async-mutex";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { PROTECTED_DATA_FORMAT } from "../../runtime/lib/formats.ts";
+import {
+  INITIAL_DATA_FORMAT,
+  PROTECTED_DATA_FORMAT,
+  RAISED_LIMITS_DATA_FORMAT,
+} from "../../runtime/lib/formats.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Records } from "../cluster/records/records.ts";
+import { raisedLimitIn } from "../cluster/state/raised_limits.ts";
+import { raisedLimitInRevision } from "../scheduling/apps/changes/revision_encoding.ts";
 import { markDataFormat } from "./data_format.ts";
 import { type AppStore, DIRECTORIES, REVISION } from "../scheduling/apps/app_store.ts";
 import { ImageVersionRecords, VERSIONS_PREFIX } from "../scheduling/apps/image_version_records.ts";
@@ -27,18 +35,19 @@ export function guardAgainstDowngrade(options: DowngradeGuardOptions): AsyncDisp
   const writes = new Mutex();
   const stack = new AsyncDisposableStack();
   stack.defer(() => writes.waitForUnlock());
-  let isMarked = false;
-  for (const [prefix, needsProtection] of Object.entries(checksByPrefix(options))) {
+  let marked = INITIAL_DATA_FORMAT;
+  for (const { prefix, format, release, isEndangered } of checksOf(options)) {
     const check = async (key: string) => {
       const [, application, revision] = key.split("/");
-      if (isMarked || !needsProtection(application, revision)) return;
-      await markDataFormat(dataDir, PROTECTED_DATA_FORMAT);
-      isMarked = true;
-      log.info("this node cannot go back to release 0.4.0, because of a record", { key });
+      if (marked >= format || !isEndangered(application, revision)) return;
+      await markDataFormat(dataDir, format);
+      marked = format;
+      log.info("this node cannot go back to an earlier release, because of a record", { release, key });
     };
     const changed = ({ key }: { key: string }) => {
       writes.runExclusive(() => check(key)).catch((error) =>
-        log.error("cannot check whether this node may go back to release 0.4.0", {
+        log.error("cannot check whether this node may go back to an earlier release", {
+          release,
           key,
           reason: reasonOf(error),
         })
@@ -48,6 +57,33 @@ export function guardAgainstDowngrade(options: DowngradeGuardOptions): AsyncDisp
     records.list(prefix).forEach(changed);
   }
   return stack;
+}
+
+/** Raises the data format if release 0.5.0 would reject a request that a container is about to store. */
+export async function guardRequest(dataDir: string, request: VmSpawnRequest): Promise<void> {
+  if (raisedLimitIn(request) !== undefined) await markDataFormat(dataDir, RAISED_LIMITS_DATA_FORMAT);
+}
+
+/** Says which records below `prefix` keep a node from going back to `release`, by raising its data to `format`. */
+interface RecordCheck {
+  prefix: string;
+  release: string;
+  format: number;
+  isEndangered: (application: string, revision: string) => boolean;
+}
+
+function checksOf(options: DowngradeGuardOptions): RecordCheck[] {
+  const { records } = options;
+  const exceedsLimits = (application: string, revision: string): boolean => {
+    const record = records.get(`${REVISION}${application}/${revision}`);
+    return record !== undefined && records.read(record, raisedLimitInRevision) !== undefined;
+  };
+  return [
+    ...Object.entries(checksByPrefix(options)).map(([prefix, isEndangered]) => (
+      { prefix, release: "0.4.0", format: PROTECTED_DATA_FORMAT, isEndangered }
+    )),
+    { prefix: REVISION, release: "0.5.0", format: RAISED_LIMITS_DATA_FORMAT, isEndangered: exceedsLimits },
+  ];
 }
 
 /** Returns, for each prefix of record keys, a function that reports whether an agent of 0.4.0 would endanger the application. */

@@ -41,7 +41,7 @@ import { FeatureStack, type NodeContext } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
-import { guardAgainstDowngrade } from "./downgrade_guard.ts";
+import { guardAgainstDowngrade, guardRequest } from "./downgrade_guard.ts";
 import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { convertLabels, releasesOf } from "./label_conversion.ts";
@@ -179,7 +179,15 @@ export async function startNode(
     releases: (signal) => untilAborted(later.joined.promise, signal).then(() => releasesOf(cluster)),
     log,
   });
-  const workloads = await openWorkloads(node, { ...machine, localTrust, disk, ports, labelCipher, later });
+  const workloads = await openWorkloads(node, {
+    ...machine,
+    localTrust,
+    disk,
+    ports,
+    labelCipher,
+    beforeStoring: (request) => guardRequest(config.dataDir, request),
+    later,
+  });
   const { manager, workloadSecrets } = workloads;
   const { signatures } = localTrust;
   later.opened.manager = manager;

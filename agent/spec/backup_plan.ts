@@ -17,10 +17,10 @@ export const MAX_BACKUP_STORES = 3;
 /** Maximum number of backups to retain per volume. A request beyond the limit gets `invalid_argument`. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
- * Maximum number of volumes of a standalone workload with backups. Each volume is backed up by its own
- * process while the workload is paused. A request beyond the limit gets `invalid_argument`.
+ * Maximum number of a node's volumes in one backup. Each needs its own snapshot or restic process while the
+ * workloads are paused. A spawn or deployment beyond the limit gets `invalid_argument`, and a backup fails.
  */
-export const MAX_BACKUP_VOLUMES = 8;
+export const MAX_BACKUP_VOLUMES = 32;
 
 /** Periodic backups of a workload's volumes. */
 export interface BackupPlan {

@@ -37,8 +37,8 @@ export const MAX_LABELS = 64;
 export const MAX_LABEL_KEY_LENGTH = 128;
 /** Maximum length of a label's value. */
 export const MAX_LABEL_VALUE_LENGTH = 256;
-/** Maximum number of domains of a workload. It bounds the size of the state that a node publishes about the workload. */
-export const MAX_DOMAINS = 10;
+/** Maximum number of domains of a workload. Its node publishes all of them in its state. */
+export const MAX_DOMAINS = 100;
 /** Maximum number of routes of a service. */
 export const MAX_ROUTES = 64;
 /**

@@ -166,7 +166,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     },
     /at most 64 mounts/,
   ],
-  ["backups without a volume", { backup: {} }, /backup "0 volumes": 1 to 8 volumes/],
+  ["backups without a volume", { backup: {} }, /backup "0 volumes": 1 to 32 volumes/],
   [
     "backups of too many volumes",
     {
@@ -176,7 +176,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
         (_, i) => mount({ source: `v${i}`, target: `/v${i}` }),
       ),
     },
-    /backup "9 volumes"/,
+    /backup "33 volumes"/,
   ],
   [
     "too frequent backups",
@@ -206,7 +206,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   [
     "too many domains",
     { domains: Array.from({ length: limits.MAX_DOMAINS + 1 }, (_, i) => `${i}.x.org`) },
-    /domains "11": at most 10/,
+    /domains "101": at most 100/,
   ],
   [
     "a response time-out too short",

@@ -71,6 +71,8 @@ export interface WorkloadManagerOptions {
   /** Manages the volumes of this node. */
   volumes: VolumeProvider;
   labelCipher: LabelCipher;
+  /** Called before a container first stores a request, so that the node can raise its data format. */
+  beforeStoring?: (request: VmSpawnRequest) => Promise<void>;
   /** Decrypts the secrets of workloads. */
   secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */

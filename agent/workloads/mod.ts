@@ -46,7 +46,14 @@ export interface WorkloadsOptions extends
   Required<
     Pick<
       WorkloadManagerOptions,
-      "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast" | "labelCipher"
+      | "engine"
+      | "proxy"
+      | "sleepGates"
+      | "ports"
+      | "runtimeCheck"
+      | "ballast"
+      | "labelCipher"
+      | "beforeStoring"
     >
   > {
   localTrust: { policies: { gate: AdmissionPolicies } };
@@ -101,6 +108,7 @@ export async function openWorkloads(
     volumes,
     secrets,
     labelCipher: options.labelCipher,
+    beforeStoring: options.beforeStoring,
     backupProgram,
     runtimeCheck,
     conditions: options.later.conditions,

@@ -5,8 +5,8 @@ export const FORMATS = {
    * containers. A node stays at {@linkcode INITIAL_DATA_FORMAT} until its cluster needs this version.
    */
   data: 5,
-  /** Format of the snapshots in an offsite backup repository. */
-  offsite: 2,
+  /** Format of the snapshots in an offsite backup repository. A snapshot has {@linkcode INITIAL_OFFSITE_FORMAT} if it can. */
+  offsite: 3,
   /** Format of the file in which the CLI stores a user's contexts. */
   contexts: 1,
   /** Version of the protocol between agents. At most 255, because the handshake encodes it in one byte. */
@@ -22,6 +22,13 @@ export const INITIAL_DATA_FORMAT = 3;
 export const PROTECTED_DATA_FORMAT = 4;
 /** The data format of a node that encrypts the labels of its containers. Release 0.5.0 does not read it. */
 export const SEALED_LABELS_DATA_FORMAT = 5;
+/** The data format of a node that stores an application or workload beyond the limits of release 0.5.0. */
+export const RAISED_LIMITS_DATA_FORMAT = 5;
+
+/** The format of the offsite snapshots that releases 0.4.0 and 0.5.0 can recover. */
+export const INITIAL_OFFSITE_FORMAT = 2;
+/** The format of an offsite snapshot with an application or workload beyond the limits of release 0.5.0. */
+export const RAISED_LIMITS_OFFSITE_FORMAT = 3;
 
 /** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;

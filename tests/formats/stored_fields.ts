@@ -4,6 +4,7 @@ import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert
 import * as app from "../../proto/gen/hypercore/v1/app_pb.ts";
 import * as backup from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import * as certificate from "../../proto/gen/hypercore/v1/certificate_pb.ts";
+import { CompactRevisionSchema } from "../../proto/gen/hypercore/v1/compact_revision_pb.ts";
 import * as home from "../../proto/gen/hypercore/v1/home_pb.ts";
 import * as member from "../../proto/gen/hypercore/v1/member_pb.ts";
 import * as offsite from "../../proto/gen/hypercore/v1/offsite_pb.ts";
@@ -47,6 +48,7 @@ const STORED: readonly DescMessage[] = [
   offsite.SavedClusterSchema,
   schedule.ScheduleRecordSchema,
   schedule.ScheduleRunRecordSchema,
+  CompactRevisionSchema,
   FolderRecordSchema,
   ImageRecordSchema,
   PortAccessSchema,

@@ -15,13 +15,9 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
+import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { type Connect, runInLockstep } from "../../storage/backups/lockstep.ts";
-import {
-  BACKUP_RETRY_MS,
-  FIRST_BACKUP_MS,
-  MAX_RESTORE_POINT_VOLUMES,
-  PRUNE_MS,
-} from "../../storage/backups/limits.ts";
+import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, PRUNE_MS } from "../../storage/backups/limits.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
@@ -574,7 +570,7 @@ async function stageApplications(
       ),
       ({ node }) => node!.id,
     );
-    if (primaries.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
+    if (primaries.values().some((volumes) => volumes.length > MAX_BACKUP_VOLUMES)) return [];
     const names = [...primaries.values()].flat().map(({ name }) => name);
     applications.set(name, names);
     if (names.some((volume) => pending.has(volume))) return [];

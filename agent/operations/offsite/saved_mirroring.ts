@@ -1,8 +1,7 @@
-import { fromBinary } from "@bufbuild/protobuf";
-import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { SavedCluster, SavedVolume } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { REVISION } from "../../scheduling/apps/app_store.ts";
+import { decodeRevision } from "../../scheduling/apps/changes/revision_encoding.ts";
 import { serviceGroups } from "../../scheduling/apps/core/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf, isOfGroup } from "../../spec/service_groups.ts";
@@ -33,7 +32,7 @@ export function failoverGroups(
   const revisions = records.filter(({ key }) => key.startsWith(REVISION));
   const ofServices = [...Map.groupBy(revisions, ({ key }) => key.split("/")[1])]
     .flatMap(([application, saved]) => {
-      const all = saved.map(({ value }) => fromBinary(AppRevisionSchema, value));
+      const all = saved.map(({ value }) => decodeRevision(value));
       return serviceGroups(application, { current: all, all });
     });
   const usedTogether = [

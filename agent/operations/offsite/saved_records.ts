@@ -5,11 +5,18 @@ import {
   AppRevisionSchema,
   AppRolloutSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { type SavedRecord, SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import {
+  type SavedCluster,
+  type SavedRecord,
+  SavedRecordSchema,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { INITIAL_OFFSITE_FORMAT, RAISED_LIMITS_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
+import { raisedLimitIn } from "../../cluster/state/raised_limits.ts";
+import { raisedLimitInRevision } from "../../scheduling/apps/changes/revision_encoding.ts";
 import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
 import { BY_CLUSTER } from "../../scheduling/apps/home_node/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
-import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { type AppStore, REVISION } from "../../scheduling/apps/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
@@ -72,6 +79,21 @@ export function savedRecords(
       record,
     ) => saved(record)),
   ];
+}
+
+/** Returns the oldest `offsite` format whose releases can recover a backup. */
+export function formatOf({ records, workloads }: Pick<SavedCluster, "records" | "workloads">): number {
+  const exceeds = workloads.some(({ request }) => raisedLimitIn(request!) !== undefined) ||
+    records.some(({ key, value }) => key.startsWith(REVISION) && needsRaisedLimits(value));
+  return exceeds ? RAISED_LIMITS_OFFSITE_FORMAT : INITIAL_OFFSITE_FORMAT;
+}
+
+function needsRaisedLimits(revision: Uint8Array): boolean {
+  try {
+    return raisedLimitInRevision(revision) !== undefined;
+  } catch {
+    return false; // No release reads a damaged revision, and it must not prevent the backup of the others.
+  }
 }
 
 /**

@@ -5,7 +5,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, OutputTooLong, runCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
-import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
+import { formatRefusal, INITIAL_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
@@ -44,6 +44,7 @@ import {
 import { OldResticError, requireRestic, type ResticFeatures } from "../../storage/backups/restic_version.ts";
 import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
+import { formatOf } from "./saved_records.ts";
 
 const CLUSTER_FILE = "cluster.json";
 /** File to which ssh writes its errors. It is needed because restic can exit before it has relayed them. */
@@ -183,7 +184,10 @@ export class TargetRepository implements AsyncDisposable {
 
   async writeCluster(cluster: SavedCluster, tags: readonly string[]): Promise<void> {
     const stdin = toJsonString(SavedClusterSchema, cluster, { prettySpaces: 1 });
-    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, { stdin });
+    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, {
+      stdin,
+      format: formatOf(cluster),
+    });
   }
 
   async readCluster(snapshot: string): Promise<SavedCluster> {
@@ -299,8 +303,12 @@ export class TargetRepository implements AsyncDisposable {
     await this.#run(["rebuild-index"]);
   }
 
-  async #backUp(args: readonly string[], tags: readonly string[], run?: Run): Promise<void> {
-    const all = [...tags, `format=${FORMATS.offsite}`];
+  async #backUp(
+    args: readonly string[],
+    tags: readonly string[],
+    { format = INITIAL_OFFSITE_FORMAT, ...run }: Run & { format?: number } = {},
+  ): Promise<void> {
+    const all = [...tags, `format=${format}`];
     const options = ["--force", "--host", SNAPSHOT_HOST, ...all.flatMap((tag) => ["--tag", tag])];
     await this.#run(["backup", ...options, ...args], run);
   }

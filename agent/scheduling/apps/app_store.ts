@@ -12,7 +12,6 @@ import {
   type AppRecord,
   AppRecordSchema,
   type AppRevision,
-  AppRevisionSchema,
   type AppRollout,
   AppRolloutSchema,
   type Content,
@@ -45,6 +44,7 @@ import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
 import type { Garbage, QuotaSpace, RevisionSummary, StoredRevisions } from "./core/retention.ts";
+import { decodeRevision, encodeRevision } from "./changes/revision_encoding.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
@@ -466,7 +466,7 @@ export class AppStore
         applications: { size: isNew ? 1 : 0, bytes: isNew ? APP.length + name.length + key.length : 0 },
         revisions: {
           size: 1,
-          bytes: sealed(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value)),
+          bytes: sealed(`${REVISION}${name}/${key}`, encodeRevision(value)),
         },
         contents: { size: missing.length, bytes: missing.reduce((sum, each) => sum + sealed(...each), 0) },
       },
@@ -501,7 +501,7 @@ export class AppStore
 
   /** Overwrites a revision that is not rolling out. Callers hold the application's lock. */
   async replaceRevision(name: string, { key, value }: StoredRevision): Promise<void> {
-    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), {
+    await this.#records.put(`${REVISION}${name}/${key}`, encodeRevision(value), {
       isSecret: true,
     });
   }
@@ -515,7 +515,7 @@ export class AppStore
     await this.addContents(name, contents);
     // The revision is encrypted, because environment variables can contain secrets.
     const options = { isSecret: true, replaces: NO_VERSION };
-    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+    await this.#records.put(`${REVISION}${name}/${key}`, encodeRevision(value), options);
   }
 
   /**
@@ -525,7 +525,7 @@ export class AppStore
    */
   async putPartial(name: string, { key, value }: StoredRevision): Promise<void> {
     const options = { isSecret: true, isRestored: true };
-    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+    await this.#records.put(`${REVISION}${name}/${key}`, encodeRevision(value), options);
   }
 
   /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
@@ -557,7 +557,7 @@ export class AppStore
       return { ...release, service: { ...release.service!, template: { ...template!, imageDigest } } };
     });
     if (!isChanged) return;
-    const value = toBinary(AppRevisionSchema, { ...revision, services });
+    const value = encodeRevision({ ...revision, services });
     await this.#records.put(`${REVISION}${name}/${key}`, value, { isSecret: true });
   }
 
@@ -922,7 +922,7 @@ export class AppStore
 
   #read(record: StoredRecord): AppRevision | undefined {
     return this.#records.read(record, (bytes) => {
-      const revision = fromBinary(AppRevisionSchema, bytes);
+      const revision = decodeRevision(bytes);
       if (revision.services.every(({ service }) => service?.template !== undefined)) return revision;
       throw new Error("a service has no template");
     });

@@ -1,6 +1,6 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { DEFAULT_BACKUPS, MAX_BACKUP_STORES } from "../../spec/backup_plan.ts";
+import { DEFAULT_BACKUPS, MAX_BACKUP_STORES, MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import type { NodeVolume } from "../../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, newestBackup } from "./catalog.ts";
@@ -8,7 +8,6 @@ import { backUpConsistently, type BackupNode, type ConsistentBackup } from "./co
 import { PauseTooLong } from "./directory_backup.ts";
 import { corrections, FutureTimes, type FutureTimesOptions, type TimeCorrections } from "./future_times.ts";
 import type { Participant } from "./lockstep.ts";
-import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { RetentionPolicy } from "./retention.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
@@ -107,9 +106,9 @@ export class BackupRuns {
   }
 
   async #find(names: readonly string[]): Promise<NodeVolume[]> {
-    if (names.length > MAX_RESTORE_POINT_VOLUMES) {
+    if (names.length > MAX_BACKUP_VOLUMES) {
       const reason =
-        `one node has ${names.length} of them, and can back up at most ${MAX_RESTORE_POINT_VOLUMES} together`;
+        `one node has ${names.length} of them, and can back up at most ${MAX_BACKUP_VOLUMES} together`;
       throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
     }
     const all = await this.#options.manager.volumes();

@@ -10,7 +10,8 @@ import { NO_REWIND } from "../volumes/core/epochs.ts";
 import { Backups, type BackupsOptions } from "./backups.ts";
 import { PauseTooLong } from "./directory_backup.ts";
 import { type Connect, takePart } from "./lockstep.ts";
-import { MAX_BACKUP_WAIT_MS, MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
+import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
+import { MAX_BACKUP_WAIT_MS } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
 import type { OpenRepository } from "./volume_repositories.ts";
 
@@ -279,7 +280,7 @@ Deno.test("a backup whose volume has moved away says so", async () => {
 Deno.test("rule 8: a node backs up a limited number of volumes at once", async () => {
   await using at = await scene();
   const volumes = Array.from(
-    { length: MAX_RESTORE_POINT_VOLUMES + 1 },
+    { length: MAX_BACKUP_VOLUMES + 1 },
     (_, i) => ({ name: `v${i}`, nodeId: "n1" }),
   );
   await assert.rejects(

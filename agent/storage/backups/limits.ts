@@ -7,11 +7,6 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
  * part in other nodes' backups does not count.
  */
 export const MAX_CONCURRENT_BACKUPS = 2;
-/**
- * Maximum number of a node's volumes in one backup. Each needs its own snapshot or restic process while the workloads are
- * paused. With more, the backup fails.
- */
-export const MAX_RESTORE_POINT_VOLUMES = 32;
 /** Time without progress after which a restic process is killed, in milliseconds. */
 export const RESTIC_IDLE_MS = 86_400_000;
 /**

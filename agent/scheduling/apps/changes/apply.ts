@@ -27,6 +27,7 @@ import { requireExternalVolumes } from "./external_volumes.ts";
 import { mirroredImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
 import { downtimeWarnings } from "./downtime.ts";
+import { requireBackupsFit, requireStorable } from "./revision_limits.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
 
@@ -50,7 +51,7 @@ export class ChangeApplier {
     options: ApplyOptions,
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
-    const { store, leftVolumes, limits, nodeId } = this.#options;
+    const { store, core, leftVolumes, limits, nodeId } = this.#options;
     const locks = [await this.#options.locks.take(name, options)];
     let isChanged = false;
     try {
@@ -70,6 +71,7 @@ export class ChangeApplier {
       this.#checkServiceGroups(draft, { left, action: options.action });
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) await this.#place(draft, { plan, left, options });
+      requireStorable(revision, { ...options, core });
       const growth = store.growthOf(name, { key, value: revision }, contents);
       using capacity = await this.#options.garbage.reserve(name, growth, options);
       plan.warnings.push(...capacity.warnings);
@@ -158,6 +160,13 @@ export class ChangeApplier {
     );
     const { plannedNodes, forcedOrders, sharedData, volumeNodes, warnings } = checked;
     asked.checkOrphans?.(sharedData);
+    requireBackupsFit(revision, {
+      application: name,
+      before: baseOf(current),
+      volumeRecords: this.#options.volumeRecords,
+      volumeNodes,
+      action: options.action,
+    });
     // Ask for consent only after the nodes have looked for databases, for which no consent suffices. The
     // revision that a rollback restores has had its writers before.
     if (!options.allowsSharedWrites && !asked.isRollback) {

@@ -1,0 +1,89 @@
+/** The limits that apply to a revision as a whole. A dry run checks them too. */
+
+import type { AppRevision, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
+import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
+import { requireUpgraded } from "../../../cluster/state/core/upgrades.ts";
+import { RAISED_LIMITS_LEVEL } from "../../../cluster/state/raised_limits.ts";
+import { MAX_BACKUP_VOLUMES } from "../../../spec/backup_plan.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { refusal } from "../check_application.ts";
+import { onNode } from "../core/global_services.ts";
+import { encodeRevision, raisedLimitInRevision } from "./revision_encoding.ts";
+import { desiredReplicas, slotIdOf } from "../core/situation.ts";
+import type { AppChangesOptions } from "./types.ts";
+
+/** Has the length of the digests that a rollout adds to its revision. */
+const SOME_DIGEST = `sha256:${"0".repeat(64)}`;
+
+/**
+ * Throws `invalid` if a revision does not fit into a record, and `precondition` if a member's release could
+ * not read it. A repair changes no definition, so a member with an earlier release does not prevent it.
+ */
+export function requireStorable(
+  revision: AppRevision,
+  { core, action, isRepair }: Pick<AppChangesOptions, "core"> & { action: string; isRepair?: boolean },
+): void {
+  const bytes = encodeRevision(withDigests(revision));
+  if (bytes.length > MAX_VALUE_BYTES) {
+    const reason =
+      `the definitions of its services have ${Math.ceil(bytes.length / 1024)} KiB, and the limit is ` +
+      `${MAX_VALUE_BYTES / 1024} KiB; move long variables, labels and commands into secrets or files, ` +
+      "or split the application";
+    throw refusal(action, "invalid", reason);
+  }
+  const feature = isRepair ? undefined : raisedLimitInRevision(bytes);
+  if (feature !== undefined) requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
+}
+
+function withDigests(revision: AppRevision): AppRevision {
+  const services = revision.services.map((release) => {
+    const template = release.service!.template!;
+    if (template.imageDigest !== "" || template.imageRef.includes("@") || release.replicaIds.length === 0) {
+      return release;
+    }
+    const pinned = { ...template, imageDigest: SOME_DIGEST };
+    return { ...release, service: { ...release.service!, template: pinned } };
+  });
+  return { ...revision, services };
+}
+
+interface VolumePlaces extends Pick<AppChangesOptions, "volumeRecords">, Pick<Plan, "volumeNodes"> {
+  application: string;
+}
+
+/**
+ * Throws `invalid` if one node would have more volumes with periodic backups than it can back up together. An
+ * application that is beyond the limit already can still change, unless that adds to the node's volumes.
+ */
+export function requireBackupsFit(
+  revision: AppRevision,
+  { before, action, ...places }: VolumePlaces & { before: AppRevision | undefined; action: string },
+): void {
+  const earlier = backedUpVolumes(before, places);
+  for (const [node, { length }] of backedUpVolumes(revision, places)) {
+    if (length <= Math.max(MAX_BACKUP_VOLUMES, earlier.get(node)?.length ?? 0)) continue;
+    const reason =
+      `${node === undefined ? "one node" : `node "${node}"`} would back up ${length} of its volumes ` +
+      `together, and the limit is ${MAX_BACKUP_VOLUMES}; back up fewer services, place some on another node, ` +
+      "or split the application";
+    throw refusal(action, "invalid", reason);
+  }
+}
+
+/** Returns the volumes with periodic backups, by the name of the node that has them or is planned for them. */
+function backedUpVolumes(
+  revision: AppRevision | undefined,
+  { application, volumeRecords, volumeNodes }: VolumePlaces,
+): Map<string | undefined, string[]> {
+  const nodes = new Map(volumeRecords.holders().map(({ name, nodeName }) => [name, nodeName]));
+  const declared = Map.groupBy(nodes.keys(), slotOfVolume);
+  const volumes = desiredReplicas(revision).flatMap((replica) => {
+    const { template } = replica.node
+      ? onNode(replica.release.service!, replica.node)
+      : replica.release.service!;
+    if (template!.backup === undefined) return [];
+    return [...requestedVolumes(template!), ...declared.get(slotIdOf(application, replica)) ?? []];
+  });
+  return Map.groupBy(new Set(volumes), (name) => nodes.get(name) ?? volumeNodes[name]);
+}

@@ -1,0 +1,102 @@
+import assert from "node:assert/strict";
+import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { type AppRevision, AppRevisionSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
+import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import { MAX_BACKUP_VOLUMES } from "../../../spec/backup_plan.ts";
+import { decodeRevision, encodeRevision } from "./revision_encoding.ts";
+import { requireBackupsFit, requireStorable } from "./revision_limits.ts";
+import type { AppChangesOptions } from "./types.ts";
+
+const SHARED = Array.from({ length: 200 }, (_, at) => `V${at}=${"x".repeat(75)}`);
+const action = 'deploy "shop"';
+
+function revisionOf(count: number, templateOf: (at: number) => object): AppRevision {
+  const services = Array.from({ length: count }, (_, at) => ({
+    service: { name: `s${at}`, template: { imageRef: "web:1", ...templateOf(at) } },
+    replicaIds: [`id${at}`],
+  }));
+  return create(AppRevisionSchema, { services });
+}
+
+/** Returns a cluster whose other member, n2, announces a feature level. */
+function coreWith(level: string): AppChangesOptions["core"] {
+  const header = { tags: { [TAG.featureLevel]: level } };
+  const n2 = fake<NodeSummary>({
+    id: "2",
+    name: "n2",
+    isSelf: false,
+    kind: "hypercore",
+    life: "live",
+    header,
+  });
+  return fake<AppChangesOptions["core"]>({ nodes: () => [n2] });
+}
+
+Deno.test("a revision that fits into a record is stored as release 0.5.0 stores it", () => {
+  const revision = revisionOf(30, () => ({ env: SHARED }));
+  assert.deepEqual(encodeRevision(revision), toBinary(AppRevisionSchema, revision));
+  requireStorable(revision, { core: coreWith("1"), action });
+});
+
+Deno.test("a larger revision has each variable once, and is read back whole", () => {
+  const revision = revisionOf(40, (at) => ({ env: at === 7 ? [] : [`OWN=${at}`, ...SHARED, SHARED[0]] }));
+  const outdated = revisionOf(2, (at) => ({ env: [`OLD=${at}`] })).services;
+  revision.services[3].outdated = { b: outdated[0].service!, a: outdated[1].service! };
+  const bytes = encodeRevision(revision);
+  assert.ok(bytes.length < 40_000);
+  assert.ok(equals(AppRevisionSchema, decodeRevision(bytes), revision));
+  assert.throws(() => fromBinary(AppRevisionSchema, bytes), "release 0.5.0 must not find a revision in it");
+  assert.throws(() => decodeRevision(bytes.subarray(0, -1)));
+});
+
+Deno.test("what release 0.5.0 cannot read is rejected until all members are upgraded", () => {
+  const domains = Array.from({ length: 11 }, (_, at) => `d${at}.example.org`);
+  for (const revision of [revisionOf(40, () => ({ env: SHARED })), revisionOf(1, () => ({ domains }))]) {
+    assert.throws(() => requireStorable(revision, { core: coreWith("1"), action }), {
+      code: "precondition",
+      message: /needs a newer release of Hypercore on every node; first upgrade n2$/,
+    });
+    requireStorable(revision, { core: coreWith("1"), action, isRepair: true });
+    requireStorable(revision, { core: coreWith("2"), action });
+  }
+});
+
+Deno.test("rule 8: a revision must fit into a record, also once its images are pinned", () => {
+  const core = coreWith("2");
+  const sized = (bytes: number) => revisionOf(4, (at) => ({ args: [at === 0 ? "x".repeat(bytes) : ""] }));
+  const nearlyFull = sized(MAX_VALUE_BYTES - 200);
+  assert.ok(encodeRevision(nearlyFull).length <= MAX_VALUE_BYTES);
+  assert.throws(() => requireStorable(nearlyFull, { core, action }), {
+    code: "invalid",
+    message: /limit is 512 KiB/,
+  });
+  requireStorable(sized(MAX_VALUE_BYTES - 500), { core, action });
+});
+
+Deno.test("rule 8: no change adds more backed-up volumes to a node than a backup takes", () => {
+  const withVolumes = (count: number, backup: object | undefined) =>
+    revisionOf(count, (at) => ({ backup, mounts: [{ type: "volume", source: `v${at}`, target: "/data" }] }));
+  const volumeRecords = fake<AppChangesOptions["volumeRecords"]>({ holders: () => [] });
+  const check = (
+    revision: AppRevision,
+    { before, nodes = 1 }: { before?: AppRevision; nodes?: number } = {},
+  ) => {
+    const volumeNodes = Object.fromEntries(
+      Array.from({ length: 64 }, (_, at) => [`v${at}`, `n${at % nodes}`]),
+    );
+    requireBackupsFit(revision, { application: "shop", before, volumeRecords, volumeNodes, action });
+  };
+  const tooMany = withVolumes(MAX_BACKUP_VOLUMES + 1, {});
+  const message = /node "n0" would back up 3\d of its volumes together, and the limit is 32/;
+  check(withVolumes(MAX_BACKUP_VOLUMES, {}));
+  assert.throws(() => check(tooMany), { message });
+  assert.throws(() => check(tooMany, { before: withVolumes(MAX_BACKUP_VOLUMES + 1, undefined) }), {
+    message,
+  });
+  check(tooMany, { nodes: 2 });
+  check(tooMany, { before: tooMany });
+  assert.throws(() => check(withVolumes(MAX_BACKUP_VOLUMES + 2, {}), { before: tooMany }), { message });
+});
