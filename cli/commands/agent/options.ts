@@ -254,7 +254,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       collected(
         "--insecure-registry <host>",
-        "pull from this registry over plain HTTP, without TLS",
+        "pull from this registry with any certificate, or over plain HTTP",
         (text) => text,
       ),
     )
