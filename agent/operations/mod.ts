@@ -265,9 +265,9 @@ export function openOperations(
     }),
   );
   const { createLogin } = later;
-  const { dataImages } = apps;
+  const { reportState } = apps;
   stack.add(
-    openMonitoring({ nodeId, cluster, network, manager, engine, proxy, dataImages, createLogin, log }),
+    openMonitoring({ nodeId, cluster, network, manager, engine, proxy, reportState, createLogin, log }),
   );
   return { offsite, tenantBackups };
 }

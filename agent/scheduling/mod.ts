@@ -129,6 +129,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     scheduleClock,
     attestations,
     proofs: clusterProofs.queries,
+    reportState: (state) => apps.reportState(state),
     audit,
     registry,
     log,

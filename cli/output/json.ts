@@ -21,6 +21,8 @@ export interface WorkloadJson {
   node: string;
   status: string;
   url: string;
+  /** Set if the URL answers only clients on a node or in a private network. */
+  isUrlPrivate?: true;
   /** CPU limit, in CPUs; 0 if the workload may use all idle CPUs. */
   cpus: number;
   /** Memory limit in MiB, or else the workload's share of its node's memory; 0 until that share is known. */
@@ -104,6 +106,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     node,
     status: state.status,
     url: state.url,
+    ...state.isUrlPrivate && { isUrlPrivate: true },
     cpus: request === undefined ? 0 : request.milliCpus > 0 ? request.milliCpus / 1000 : request.cores,
     memoryMib: request?.memory || Number(state.memoryShareBytes >> 20n),
     ports: request === undefined ? {} : httpPortsOf(request),

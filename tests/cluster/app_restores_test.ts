@@ -108,6 +108,9 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     );
     assert.deepEqual([runningWeb(), read()], ["", "schema 1"]);
     assert.match(await run("apps shop"), /web: a restore has left it stopped: it has the image web:2/);
+    for (const line of ["ps -a --json shop/web", "inspect shop/web"]) {
+      assert.match(await run(line), /reason.*a restore has left it stopped: it has the image web:2/);
+    }
   });
 
   await t.step("only a command that names the service starts it", async () => {

@@ -67,11 +67,13 @@ Deno.test("a bare port's URL is private on all nodes, and the commands say so", 
     await expect("public", ["explicit"]);
     await run("spawn web:1 --name single --ports 80:3000");
     await expect("public", ["single"], [80]);
-    assert.doesNotMatch(await run("apps") + await run("check"), /private/);
+    assert.doesNotMatch(await run("apps") + await run("ps -A") + await run("check"), /private/);
   });
 
   await t.step("without a domain, the names of the service and its replica are private", async () => {
     await expect("private", ["shop", "shop--web", await deploy("shop", bare)]);
+    assert.match(await run("ps shop"), /http:\/\/\S+ \(private\)$/m);
+    assert.match(await run("inspect shop/web"), /URL.*http:\/\/\S+ \(private\)$/m);
     assert.match(await run("check"), NOTE);
     assert.match(await run("check shop"), NOTE);
     await deploy("ruled", { routing: { port: 3000, routes: [{ path: "/a" }] } });
@@ -92,6 +94,7 @@ Deno.test("a bare port's URL is private on all nodes, and the commands say so", 
   await t.step("a base URL makes all URLs public", async () => {
     await run("settings set cluster-base-url apps.test");
     await expect("public", ["shop", "ruled"]);
+    assert.doesNotMatch(await run("ps -A"), /private/);
     assert.doesNotMatch(await run("apps") + await run("check") + await run("rollback shop"), /private/);
   });
 });

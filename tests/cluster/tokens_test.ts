@@ -68,7 +68,7 @@ const OPERATE = words(`
   AppService/BeginCopy AppService/CancelCopy
   BackupFileService/List BackupFileService/Read
   BackupService/Create BackupService/RemoveAll BackupService/Restore
-  CertificateService/Renew
+  CertificateService/PreviewRenewal CertificateService/Renew
   ClusterAdminService/Move
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write

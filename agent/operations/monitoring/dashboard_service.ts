@@ -15,13 +15,14 @@ import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { pendingMoveText } from "../../cluster/state/core/pending_move_text.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reportedInstance } from "../../cluster/state/core/reported_instance.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { parseIngress } from "../../network/ingress/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
-import type { DataImages } from "../../scheduling/apps/backups/data_images.ts";
+import type { ReportState } from "../../scheduling/forwarding/report_state.ts";
 
 export interface DashboardOptions extends ClusterFeedOptions {
   metrics: ClusterMetrics;
@@ -30,9 +31,9 @@ export interface DashboardOptions extends ClusterFeedOptions {
 
 /** Returns the API service for the dashboard in the browser. */
 export function dashboardService(
-  { core, events, metrics, dataImages, createLogin }: DashboardOptions,
+  { core, events, metrics, reportState, createLogin }: DashboardOptions,
 ): ServiceImpl<typeof DashboardService> {
-  const feed = new ClusterFeed({ core, events, metrics, dataImages });
+  const feed = new ClusterFeed({ core, events, metrics, reportState });
   return {
     createLogin,
     async *watch(_request, context) {
@@ -112,7 +113,7 @@ export interface ClusterFeedOptions {
   core: Pick<ClusterCore, "nodes" | "list">;
   events: Pick<ClusterEvents, "after">;
   metrics: Pick<ClusterMetrics, "start" | "stop" | "latest" | "take">;
-  dataImages: Pick<DataImages, "stopReason">;
+  reportState: ReportState;
 }
 
 /** Polls the cluster state for changes, and broadcasts them to all open dashboards. Stops polling while no dashboard is open. */
@@ -122,7 +123,7 @@ class ClusterFeed {
   readonly #nodes = new Map<string, { summary: NodeSummary; view: NodeView }>();
   readonly #workloads = new Map<
     string,
-    { instance: ListedInstance; stopReason?: string; view: WorkloadView }
+    { instance: ListedInstance; reported: WorkloadState; view: WorkloadView }
   >();
   #eventCount = 0;
   #quietPolls = 0;
@@ -200,17 +201,16 @@ class ClusterFeed {
   #compareWorkloads(changes: ClusterChanges): void {
     const current = this.#options.core.list().map(reportedInstance);
     for (const instance of current) {
-      const { instance: known, stopReason: knownReason } = this.#workloads.get(instance.workload.id) ?? {};
-      const stopReason = this.#stopReason(instance);
+      const { instance: known, reported: before } = this.#workloads.get(instance.workload.id) ?? {};
+      const reported = this.#options.reportState(instance.workload);
       // Each change of a workload creates a new state object, so comparing references is sufficient.
       if (
         known?.workload === instance.workload && known.isLive === instance.isLive &&
         known.nodeId === instance.nodeId && known.impairment?.reason === instance.impairment?.reason &&
-        knownReason === stopReason
+        before?.reason === reported.reason && before.isUrlPrivate === reported.isUrlPrivate
       ) continue;
-      const view = workloadView(instance);
-      view.reason = stopReason ?? view.reason;
-      this.#workloads.set(view.id, { instance, stopReason, view });
+      const view = workloadView({ ...instance, workload: reported });
+      this.#workloads.set(view.id, { instance, reported, view });
       changes.workloads.push(view);
     }
     if (this.#workloads.size === current.length) return;
@@ -220,12 +220,6 @@ class ClusterFeed {
       this.#workloads.delete(id);
       changes.goneWorkloads.push(view);
     }
-  }
-
-  /** Returns the reason if a restore has stopped a replica. The replica's node knows only that it was asked to. */
-  #stopReason({ workload: { status, sourceRequest } }: ListedInstance): string | undefined {
-    const replica = status === "stopped" ? sourceRequest?.replica : undefined;
-    return replica && this.#options.dataImages.stopReason(replica.application, replica.service);
   }
 }
 
@@ -268,6 +262,7 @@ function workloadView({ nodeId, nodeName, isLive, workload, impairment }: Listed
     ...impairment,
     restarts,
     url,
+    isUrlPrivate: workload.isUrlPrivate,
     createdAtMs: workload.createdAtMs,
     startedAtMs: workload.startedAtMs,
     application,

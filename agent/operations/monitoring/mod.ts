@@ -21,7 +21,7 @@ import { LocalMetrics, type LocalMetricsOptions } from "./local_metrics.ts";
 import { ServiceMetrics, type ServiceMetricsOptions } from "./service_metrics.ts";
 
 export interface MonitoringOptions
-  extends Pick<LocalMetricsOptions, "nodeId" | "log">, Pick<DashboardOptions, "createLogin" | "dataImages"> {
+  extends Pick<LocalMetricsOptions, "nodeId" | "log">, Pick<DashboardOptions, "createLogin" | "reportState"> {
   manager: ServiceMetricsOptions["manager"];
   engine: ServiceMetricsOptions["engine"];
   proxy: LocalMetricsOptions["proxy"] & ServiceMetricsOptions["proxy"];
@@ -44,7 +44,7 @@ export function openMonitoring(options: MonitoringOptions): Feature {
     metricsText: () => services.text(),
     [Symbol.asyncDispose]: () => services[Symbol.asyncDispose](),
     clientApis: [clientApi(DashboardService, {
-      methods: dashboardService({ core, events, metrics, createLogin, dataImages: options.dataImages }),
+      methods: dashboardService({ core, events, metrics, createLogin, reportState: options.reportState }),
       access: { createLogin: rule, readHistory: rule, watch: rule },
       fields: [rules(ReadHistoryRequestSchema, { ids: "free" })],
     })],

@@ -106,6 +106,8 @@ import { Restarts } from "./restarts.ts";
 import { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
 import { ReplicaStops } from "./replica_stops.ts";
+import type { ReportState } from "../forwarding/report_state.ts";
+import { replicaReports } from "./inventory/replica_reports.ts";
 import { previewApi } from "./previews/mod.ts";
 
 const CHANGE = {
@@ -158,7 +160,7 @@ export interface Apps extends Feature {
   homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
   storedCopies: StoredCopies;
-  dataImages: Pick<DataImages, "stopReason">;
+  reportState: ReportState;
   /** Removes a deployment, as `AppService.Remove` does. */
   remove: ServiceImpl<typeof AppService>["remove"];
 }
@@ -457,7 +459,7 @@ export function openApps(options: AppsOptions): Apps {
     homes,
     imageUpdates,
     storedCopies,
-    dataImages,
+    reportState: replicaReports({ dataImages, urls }),
     remove: service.remove,
     clientApis: [api, previews],
     peerApis: [

@@ -27,6 +27,7 @@ import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import { UpstreamNodes } from "../placement/upstream_nodes.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { Placer } from "../placement/placer.ts";
+import type { ReportState } from "./report_state.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
 import { DEFAULT_GRACE_MS, MAX_DRAIN_MS } from "../../spec/limits.ts";
@@ -51,6 +52,7 @@ export interface ClusterCallsOptions {
   placer: Pick<Placer, "spawn">;
   logs: Pick<LogSearch, "locate">;
   schedules: Pick<ScheduleRecords, "find" | "remove">;
+  reportState: ReportState;
   scheduleStates: Pick<ScheduleStates, "addTo">;
 }
 
@@ -170,7 +172,10 @@ export class ClusterCalls {
   }
 
   list(): NodesStateResponse {
-    return this.#options.scheduleStates.addTo(this.#options.view.list());
+    const { view, scheduleStates, reportState } = this.#options;
+    const listed = view.list();
+    const states = listed.states.map((node) => ({ ...node, workloads: node.workloads.map(reportState) }));
+    return scheduleStates.addTo({ ...listed, states });
   }
 
   /** Returns the newest lines of a workload's log, as many as fit into one response. */

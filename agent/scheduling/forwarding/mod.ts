@@ -53,6 +53,7 @@ import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, principalOf, scopeOf } from "../../rpc/principal.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
+import type { ReportState } from "./report_state.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { ScheduleStates } from "../cron/schedule_states.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -114,6 +115,7 @@ export interface ForwardingOptions {
   scheduleClock: () => number;
   attestations: QueryAnswerer;
   proofs: QueryAnswerer;
+  reportState: ReportState;
   audit: Audit;
   registry: Registry;
   log: Log;
@@ -132,7 +134,7 @@ export interface Forwarding extends Feature {
 /** Opens the API services for workloads. */
 export function openForwarding(options: ForwardingOptions): Forwarding {
   const { nodeName, network, enrolled, manager, engine, scheduleRecords: schedules, scheduleClock } = options;
-  const { attestations, proofs, audit, registry, log } = options;
+  const { attestations, proofs, reportState, audit, registry, log } = options;
   const { membership, core, driver, view, states } = options.cluster;
   const { local, placer, policies } = options.placement;
   const localCalls = new LocalCalls({ manager, engine, membership, driver, local });
@@ -149,6 +151,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     logs,
     schedules,
     scheduleStates,
+    reportState,
   });
   const answers = new QueryAnswers({
     nodeName,
@@ -183,6 +186,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     placer,
     scheduleStates,
     states,
+    reportState,
   });
   const copies = fileCopies();
   const awake = awakeFiles(engine.files, manager);

@@ -1,3 +1,4 @@
+import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
 import {
   type AttachRequest,
@@ -6,6 +7,7 @@ import {
   type ExecSyncRequest,
   type ForwardPortRequest,
   type InspectRequest,
+  InspectResponseSchema,
   type StreamLogsRequest,
   type WatchEventsRequest,
   WorkloadService,
@@ -24,6 +26,7 @@ import type { Placer } from "../placement/placer.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { clientName, forwarded, principalOf, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
+import type { ReportState } from "./report_state.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
 import { parseArgs, parseEnv } from "../../spec/container_options.ts";
 import { pullProgress, workloadState } from "../../workloads/convert.ts";
@@ -302,6 +305,7 @@ export interface ClusterWorkloadsOptions {
   states: Pick<StateFetcher, "catchUp">;
   scheduleStates: Pick<ScheduleStates, "find">;
   events: Pick<ScopedEvents, "watch">;
+  reportState: ReportState;
 }
 
 type Workloads = ServiceImpl<typeof WorkloadService>;
@@ -309,9 +313,16 @@ type Workloads = ServiceImpl<typeof WorkloadService>;
 /** Returns the workload service of the whole cluster, which forwards each call to the workload's node. */
 export function clusterWorkloads(
   local: LocalWorkloads,
-  { view, logs, core, network, placer, scheduleStates, states, events }: ClusterWorkloadsOptions,
+  { view, logs, core, network, placer, scheduleStates, states, events, reportState }: ClusterWorkloadsOptions,
 ): Workloads {
   const remote = (nodeId: string) => network.client(WorkloadService, nodeId);
+  const inspect: Workloads["inspect"] = (request, context) => {
+    const known = view.unreachable(request.id);
+    if (known !== undefined) return known;
+    const { id, nodeId } = view.locate(request.id);
+    if (nodeId === undefined) return local.inspect({ ...request, id }, context);
+    return remote(nodeId).inspect({ id }, { signal: context.signal });
+  };
   return {
     async *spawn(request, context) {
       const options = { signal: context.signal, by: clientName(context) };
@@ -325,14 +336,11 @@ export function clusterWorkloads(
           : { event };
       }
     },
-    inspect(request, context) {
+    async inspect(request, context) {
       const schedule = scheduleStates.find(request.id);
       if (schedule !== undefined) return { workload: schedule };
-      const known = view.unreachable(request.id);
-      if (known !== undefined) return known;
-      const { id, nodeId } = view.locate(request.id);
-      if (nodeId === undefined) return local.inspect({ ...request, id }, context);
-      return remote(nodeId).inspect({ id }, { signal: context.signal });
+      const response = create(InspectResponseSchema, await inspect(request, context));
+      return { ...response, workload: response.workload && reportState(response.workload) };
     },
     restart(request, context) {
       const { id, nodeId } = view.locate(request.id);

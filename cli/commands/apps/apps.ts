@@ -15,6 +15,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { statusSummaryText } from "../../output/findings.ts";
 import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
+import { urlText } from "../workloads/list.ts";
 import { changesJson } from "./rollout/rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
 
@@ -126,7 +127,7 @@ function sum(services: readonly ServiceState[], field: "ready" | "replicas"): nu
 }
 
 function urlTexts({ urls, privateUrls }: Pick<AppState, "urls" | "privateUrls">): string[] {
-  return urls.map((url) => privateUrls.includes(url) ? `${url} (private)` : url);
+  return urls.map((url) => urlText({ url, isUrlPrivate: privateUrls.includes(url) }));
 }
 
 function revisionText(revision: bigint): string {

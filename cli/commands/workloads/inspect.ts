@@ -7,7 +7,7 @@ import { incidentJson, incidentsText, readIncidents } from "../../output/inciden
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
-import { portsText, restartsText, statusText } from "./list.ts";
+import { portsText, restartsText, statusText, urlText } from "./list.ts";
 import { resolveName } from "../project.ts";
 
 /** Maximum length of a value that `hypercore inspect` prints without `--json`. */
@@ -63,7 +63,7 @@ function attributesOf(
     ["status", statusText(workload)],
     ["reason", reason || workload.healthReason],
     ["notice", workload.notice],
-    ["URL", workload.url],
+    ["URL", urlText(workload)],
     ["ports", portsText(workload)],
     ["node", workload.node],
     ["image", workload.image],

@@ -115,7 +115,7 @@ function table(workloads: readonly WorkloadJson[], width: number | undefined): s
       portsText(each),
       restartsText(each),
       each.createdAt === undefined ? "" : formatAge(now - Date.parse(each.createdAt)),
-      each.url,
+      urlText(each),
     ]),
     { width, optional: ["URL", "AGE", "RESTARTS", "IMAGE", "PORTS"] },
   );
@@ -144,6 +144,11 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
     const isAmbiguous = imageDigest !== "" && versions.get(image)!.size > 1;
     return isAmbiguous ? `${image}@${imageDigest.slice("sha256:".length).slice(0, 12)}` : image;
   });
+}
+
+/** Formats a URL for a table, and marks a private one. */
+export function urlText({ url, isUrlPrivate }: { url: string; isUrlPrivate?: boolean }): string {
+  return isUrlPrivate ? `${url} (private)` : url;
 }
 
 /** Formats the ports in the syntax of `--ports` and `--publish`. Consecutive ports are shown as ranges. */
