@@ -1,5 +1,5 @@
-import { type Client, Code, ConnectError } from "@connectrpc/connect";
-import { type Preview, PreviewService } from "../../proto/gen/hypercore/v1/preview_pb.ts";
+import { Code, ConnectError } from "@connectrpc/connect";
+import type { Preview } from "../../proto/gen/hypercore/v1/preview_pb.ts";
 import type { Io } from "../io.ts";
 import { formatLines } from "../output/mod.ts";
 import type { Api } from "./mod.ts";
@@ -9,11 +9,11 @@ import type { Api } from "./mod.ts";
  * `CommandError` if the agent would reject the action.
  */
 export async function fetchPreview(
-  ask: (previews: Client<typeof PreviewService>) => Promise<Preview>,
+  ask: () => Promise<Preview>,
   { api, action }: { api: Api; action: string },
 ): Promise<Preview | undefined> {
   try {
-    return await ask(api.client(PreviewService));
+    return await ask();
   } catch (error) {
     return ConnectError.from(error).code === Code.Unimplemented ? undefined : api.failure(action)(error);
   }

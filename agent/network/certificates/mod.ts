@@ -13,6 +13,7 @@ import {
   ListCertificatesRequestSchema,
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Preview } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -36,6 +37,7 @@ import type { RouteChanges } from "../../proxy/types.ts";
 import { DomainRoutes, siblingsOf } from "./domain_routes.ts";
 import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
+import { renewalPreview } from "./renewal_preview.ts";
 import { replicate } from "./replication.ts";
 import { publishedDomains } from "../../spec/domain.ts";
 import { allDomainsOf } from "../../spec/routing.ts";
@@ -71,6 +73,7 @@ export class Certificates implements Feature {
     methods: {
       list: (_request, context) => ({ domains: this.#statusesFor(scopeOf(context)) }),
       renew: ({ name }) => this.#renew(name.toLowerCase()).then(() => ({})),
+      previewRenewal: ({ name }) => this.#previewRenewal(name.toLowerCase()),
       replaceKey: () => this.#replaceKey(),
       getOffer: ({ domains }, { values }) => {
         const { principal, scope } = values.get(CLIENT) ?? {};
@@ -85,6 +88,7 @@ export class Certificates implements Feature {
     access: {
       list: { ...READ, scope: "any" },
       renew: changes("operate", "name"),
+      previewRenewal: { role: "operate" },
       replaceKey: changes("admin"),
       getOffer: { role: "read", scope: "any" },
     },
@@ -278,19 +282,28 @@ export class Certificates implements Feature {
       : 'no certificate authority is set; "hypercore settings set acme letsencrypt" sets one, and accepts its terms';
   }
 
-  /**
-   * Requests a new certificate for a domain immediately. Throws `not-found` if no workload has the domain, and `precondition` if no
-   * node has a certificate authority.
-   */
+  /** Requests a new certificate for a domain immediately. */
   async #renew(domain: string): Promise<void> {
-    const { nowMs } = this.#options;
+    this.#requireRenewable(domain);
+    await this.#records.requestOrder(domain, this.#options.nowMs());
+  }
+
+  #previewRenewal(domain: string): Preview {
+    this.#requireRenewable(domain);
+    return renewalPreview(this.statuses().find(({ name }) => name === domain)!, {
+      nowMs: this.#options.nowMs(),
+      pausedUntilMs: this.#orders?.accounts.pausedUntilMs ?? 0,
+    });
+  }
+
+  /** Throws `not-found` if no workload has the domain, and `precondition` if no node has a certificate authority. */
+  #requireRenewable(domain: string): void {
     const refuse = (code: RuntimeErrorCode, reason: string) =>
       new RuntimeError(code, `Cannot renew the certificate of "${domain}": ${reason}`);
     if (!this.#domains.has(domain)) {
       throw refuse("not-found", "no workload has this domain on port 80 or 443");
     }
     if (!this.#hasAuthority()) throw refuse("precondition", this.#withoutAuthority());
-    await this.#records.requestOrder(domain, nowMs());
   }
 
   /**

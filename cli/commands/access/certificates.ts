@@ -1,5 +1,6 @@
 import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { connectApi } from "../../client/mod.ts";
+import { fetchPreview, printPreview } from "../../client/previews.ts";
 import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -37,8 +38,11 @@ export async function certificates(options: ClientOptions & { json?: true }, io:
 /** Runs `hypercore certificates renew DOMAIN`. Orders a new certificate immediately. */
 export async function certificatesRenew(domain: string, options: ClientOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
-  await api.client(CertificateService).renew({ name: domain })
-    .catch(api.failure(`Cannot renew the certificate of "${domain}"`));
+  const client = api.client(CertificateService);
+  const action = `Cannot renew the certificate of "${domain}"`;
+  const preview = await fetchPreview(() => client.previewRenewal({ name: domain }), { api, action });
+  if (preview !== undefined) await printPreview(preview, io);
+  await client.renew({ name: domain }).catch(api.failure(action));
   await io.out(`${domain}\n`);
   await printDone(`Ordered a new certificate for ${domain}. "hypercore certificates" shows its status.`, io);
   return exitCode.ok;

@@ -5,6 +5,7 @@ import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { fetchPreview, printPreview } from "../../client/previews.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
@@ -173,9 +174,11 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   const request = { application, atMs: BigInt(options.at ?? 0), offsite, acceptsUnknownImages: options.yes };
   if (restorePoint === undefined) return { ...request, folders };
   const api = connectApi(options, io);
-  const preview =
-    await fetchPreview((previews) => previews.restore(request, { timeoutMs: 0 }), { api, action }) ??
-      restorePreview({ ...restorePoint, application, atMs: Number(restorePoint.atMs), folders });
+  const preview = await fetchPreview(() => api.client(PreviewService).restore(request, { timeoutMs: 0 }), {
+    api,
+    action,
+  }) ??
+    restorePreview({ ...restorePoint, application, atMs: Number(restorePoint.atMs), folders });
   await printPreview(preview, io);
   if (preview.questions.length === 0) return { ...request, folders };
   for (const { text } of options.yes ? [] : preview.questions) {

@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -47,7 +48,7 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
   const api = connectApi(options, io);
   const action = `Cannot drain "${node}"`;
   const uncordon = commandLine`hypercore node uncordon ${node}`;
-  const preview = await fetchPreview((previews) => previews.drain({ node }), { api, action });
+  const preview = await fetchPreview(() => api.client(PreviewService).drain({ node }), { api, action });
   using interrupt = untilInterrupted(io);
   let isStored: boolean | undefined;
   async function* steps() {

@@ -4,6 +4,7 @@ import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { formatDuration } from "../format.ts";
+import { previewOf } from "../components/preview.tsx";
 import { Status } from "../components/status.tsx";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched } from "../components/use_fetched.ts";
@@ -64,13 +65,12 @@ export function DomainList({ cluster }: { cluster: Cluster }) {
             needs="CertificateService/Renew"
             title={`Order a new certificate for ${name}?`}
             confirm="Renew"
+            preview={previewOf((_form, call) => api.certificates.previewRenewal({ name }, call))}
             run={async (_form, { call }) => {
               await api.certificates.renew({ name }, call);
               return `The certificate for ${name} is ordered`;
             }}
-          >
-            <p>Certificate authorities limit the number of orders per week.</p>
-          </ActionButton>
+          />
         ),
     });
   }

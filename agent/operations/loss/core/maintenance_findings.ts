@@ -32,13 +32,21 @@ const MAX_OVERLAP_MS = 86_400_000;
 export const MAX_NAMED_ITEMS = 12;
 
 /**
- * Returns a finding for each certificate that is in use and whose renewal is overdue. The finding is critical
- * once the certificate has expired.
+ * Returns a finding for each certificate that is in use and whose renewal is overdue, and for each domain whose
+ * first order has failed. The finding is critical once a certificate has expired.
  */
 export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number): Finding[] {
   const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
   return statuses.flatMap((status): Finding[] => {
-    const { name = "", used, problem, notAfterMs } = status;
+    const { name = "", used, problem, notAfterMs, nextAttemptMs } = status;
+    const retry = used
+      ? `run "${commandLine`hypercore certificates renew ${name}`}"`
+      : "wait for the next attempt";
+    const about = { topic: "certificate", subject: name, remedy: `correct the cause, and ${retry}` };
+    // Without a certificate authority, a domain has a problem but no next attempt. Plain HTTP is a valid choice.
+    if (used && !notAfterMs && problem && nextAttemptMs) {
+      return [{ ...about, status: "warning", text: `it has no certificate yet: ${problem}` }];
+    }
     // Skip the certificates of domains that no workload uses, which may simply expire. The exception is a
     // domain that redirects to a used one, such as its `www.` form, if its renewal has reported a problem.
     if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
@@ -49,15 +57,10 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
     const expiry = nowMs < endMs
       ? `expires in ${durationText(endMs - nowMs)}`
       : `expired ${durationText(nowMs - endMs)} ago`;
-    const retry = used
-      ? `run "${commandLine`hypercore certificates renew ${name}`}"`
-      : "wait for the next attempt";
     return [{
+      ...about,
       status: nowMs < endMs ? "warning" : "critical",
-      topic: "certificate",
-      subject: name,
       text: `its certificate ${expiry}, and the renewal is overdue${problem ? `: ${problem}` : ""}`,
-      remedy: `correct the cause, and ${retry}`,
     }];
   });
 }

@@ -34,6 +34,15 @@ Deno.test("a renewal is overdue after three days, and critical at the expiry", (
   assert.deepEqual([at(64, shop, sibling).length, at(64, shop, { ...sibling, problem: "" }).length], [2, 1]);
 });
 
+Deno.test("a domain without a certificate is reported once its order has failed", () => {
+  const blog = { name: "blog.test", used: true, problem: "it has no address", nextAttemptMs: 1n };
+  const textsOf = (changes: object) => renewalFindings([{ ...blog, ...changes }], 0).map(({ text }) => text);
+  assert.deepEqual(textsOf({}), ["it has no certificate yet: it has no address"]);
+  assert.deepEqual(textsOf({ problem: "", nextAttemptMs: 0n }), []);
+  assert.deepEqual(textsOf({ problem: "no certificate authority is set", nextAttemptMs: 0n }), []);
+  assert.deepEqual(textsOf({ used: false }), []);
+});
+
 Deno.test("a schedule is reported from its second failure in a row until a run succeeds", () => {
   const after = (statuses: string[], last: Partial<LastRun> = {}) => {
     const runs = statuses.map((status, day) => {
