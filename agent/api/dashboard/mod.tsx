@@ -7,6 +7,7 @@ import { useCallback, useEffect, useReducer, useRef, useState } from "preact/hoo
 import { Icon, type IconName } from "./components/icon.tsx";
 import { ActionArea } from "./components/action.tsx";
 import { actions } from "./components/actions.ts";
+import { KnownVolumes } from "./components/agent_text.tsx";
 import type { Cluster } from "./cluster.ts";
 import { formatTime } from "./format.ts";
 import { Connection } from "./connection.ts";
@@ -37,9 +38,11 @@ function App({ connection, problem }: { connection: Connection; problem: string 
 
   if (connection.status === "logged-out") return <Login onLogin={onLogin} reason={problem} />;
   return (
-    <Frame route={route} connection={connection}>
-      <View route={route} connection={connection} />
-    </Frame>
+    <KnownVolumes>
+      <Frame route={route} connection={connection}>
+        <View route={route} connection={connection} />
+      </Frame>
+    </KnownVolumes>
   );
 }
 

@@ -3,6 +3,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { caller, type MethodName } from "../caller.ts";
 import type { Outcome } from "../outcomes.ts";
 import { type Action, actions, type RunOptions, useActions } from "./actions.ts";
+import { AgentText } from "./agent_text.tsx";
 import { Icon, type IconName } from "./icon.tsx";
 import { Notices } from "./notices.tsx";
 import { type Preview, usePlan, type Values } from "./use_plan.ts";
@@ -124,14 +125,28 @@ function ActionDialog<Plan>(
         <fieldset class="plan" disabled={isRunning} aria-live="polite">
           {planned.status === "loading" && <p class="hint">Checking what will happen…</p>}
           {planned.status === "ready" && <Planned plan={planned.plan} render={preview!.render} />}
-          {planned.status === "refused" && <p class="problem" role="alert">{planned.problem}</p>}
+          {planned.status === "refused" && (
+            <p class="problem" role="alert">
+              <AgentText text={planned.problem} />
+            </p>
+          )}
         </fieldset>
         <div role="status">
           {action !== undefined && action.steps.length > 0 && (
-            <ol class="steps">{action.steps.map((step, index) => <li key={index}>{step}</li>)}</ol>
+            <ol class="steps">
+              {action.steps.map((step, index) => (
+                <li key={index}>
+                  <AgentText text={step} />
+                </li>
+              ))}
+            </ol>
           )}
         </div>
-        {state?.status === "failed" && <p class="problem" role="alert">{state.problem}</p>}
+        {state?.status === "failed" && (
+          <p class="problem" role="alert">
+            <AgentText text={state.problem} />
+          </p>
+        )}
         {isRunning && <p class="hint">The action continues if you close this dialog or this page.</p>}
         <div class="buttons">
           <button type="button" onClick={() => dialog.current!.close()}>

@@ -1,4 +1,5 @@
 import { useEffect } from "preact/hooks";
+import { AgentText } from "./agent_text.tsx";
 import { type Action, actions } from "./actions.ts";
 
 /** Time for which the notice of a success is visible, in milliseconds. */
@@ -38,14 +39,20 @@ function Notice({ action }: { action: Action }) {
       return (
         <div class="notice">
           <strong>In progress: {title}</strong>
-          {steps.length > 0 && <p>{steps.at(-1)}</p>}
+          {steps.length > 0 && (
+            <p>
+              <AgentText text={steps.at(-1)!} />
+            </p>
+          )}
         </div>
       );
     case "failed":
       return (
         <div class="notice failed" role="alert">
           <strong>{state.isCertain ? "Failed" : "Outcome unknown"}: {title}</strong>
-          <p>{state.problem}</p>
+          <p>
+            <AgentText text={state.problem} />
+          </p>
           {dismiss}
         </div>
       );
@@ -53,8 +60,14 @@ function Notice({ action }: { action: Action }) {
       const { text, warnings } = state.outcome;
       return (
         <div class={warnings.length > 0 ? "notice warned" : "notice"}>
-          <p>{text}</p>
-          {warnings.map((warning) => <p key={warning}>{warning}</p>)}
+          <p>
+            <AgentText text={text} />
+          </p>
+          {warnings.map((warning) => (
+            <p key={warning}>
+              <AgentText text={warning} />
+            </p>
+          ))}
           {warnings.length > 0 && dismiss}
         </div>
       );

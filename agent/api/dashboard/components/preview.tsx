@@ -3,6 +3,7 @@
 import type { ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Preview as AgentPreview } from "../../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { formatTime } from "../format.ts";
+import { AgentText } from "./agent_text.tsx";
 import type { Preview } from "./use_plan.ts";
 
 /** Returns the `preview` of an `ActionButton`, for a call of `PreviewService`. */
@@ -26,11 +27,23 @@ function PreviewView({ preview: { changes, notes, warnings, questions, atMs } }:
     <>
       {isIdle && <p>Nothing will change.</p>}
       <Differences changes={changes} />
-      {notes.map((text) => <p key={text}>Note: {local(text)}</p>)}
-      {warnings.map((text) => <p key={text} class="warn">Warning: {local(text)}</p>)}
+      {notes.map((text) => (
+        <p key={text}>
+          Note: <AgentText text={local(text)} />
+        </p>
+      ))}
+      {warnings.map((text) => (
+        <p key={text} class="warn">
+          Warning: <AgentText text={local(text)} />
+        </p>
+      ))}
       {questions.map(({ text, explanation }) => (
         <div key={text}>
-          {explanation !== "" && <p class="warn">{explanation}</p>}
+          {explanation !== "" && (
+            <p class="warn">
+              <AgentText text={explanation} />
+            </p>
+          )}
           <label class="check">
             <input type="checkbox" required /> {text}
           </label>
@@ -51,7 +64,15 @@ export function Differences({ changes }: { changes: readonly ServiceChange[] }) 
           <strong>{service}</strong> {action}
           {fields.map(({ field, before, after }) => (
             <div key={field}>
-              <code>{field}</code> {before !== "" && <del>{before}</del>} {after !== "" && <ins>{after}</ins>}
+              <code>{field}</code> {before !== "" && (
+                <del>
+                  <AgentText text={before} />
+                </del>
+              )} {after !== "" && (
+                <ins>
+                  <AgentText text={after} />
+                </ins>
+              )}
             </div>
           ))}
         </li>

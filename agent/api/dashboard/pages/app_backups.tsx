@@ -6,7 +6,7 @@ import type { Cluster } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { formatTime } from "../format.ts";
-import { volumeTitleIn } from "./volume_title.ts";
+import { volumeTitleIn } from "../volume_title.ts";
 import { backupWarnings, restoreWarnings } from "../outcomes.ts";
 import { consentOf, previewOf } from "../components/preview.tsx";
 

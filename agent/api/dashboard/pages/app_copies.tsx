@@ -1,4 +1,5 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
@@ -44,9 +45,15 @@ export function AppCopies({ cluster, app }: { cluster: Cluster; app: AppState })
               ))}
             </div>
             {value?.operations.filter(({ volume }) => volume === key).map((each, index) => (
-              <small key={index}>{operationText(each)}</small>
+              <small key={index}>
+                <AgentText text={operationText(each)} />
+              </small>
             ))}
-            {notes.length > 0 && <small>{notes.join(" ")}</small>}
+            {notes.length > 0 && (
+              <small>
+                <AgentText text={notes.join(" ")} />
+              </small>
+            )}
           </li>
         ))}
       </ul>

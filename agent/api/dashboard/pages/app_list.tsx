@@ -1,4 +1,5 @@
 import type { AppState, ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
@@ -62,7 +63,11 @@ function AppCard(
         <a href={linkTo("apps", name)}>{name}</a>
         <Status status={status} />
       </div>
-      {problem !== "" && <p class="problem">{problem}</p>}
+      {problem !== "" && (
+        <p class="problem">
+          <AgentText text={problem} />
+        </p>
+      )}
       <ul class="services">
         {services.map((service) => (
           <li key={service.name}>
@@ -99,13 +104,16 @@ export function Urls({ urls, privateUrls }: Pick<AppState, "urls" | "privateUrls
           {/^https?:\/\//.test(url)
             ? <a href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
             : url}
-          {privateUrls.includes(url) && (
-            <small title="For clients on a node or in a private network">&nbsp;(private)</small>
-          )}
+          {privateUrls.includes(url) && <PrivateMark />}
         </span>
       ))}
     </p>
   );
+}
+
+/** Marks the URL before it as private. */
+export function PrivateMark() {
+  return <small title="For clients on a node or in a private network">&nbsp;(private)</small>;
 }
 
 /**

@@ -1,6 +1,7 @@
 import { useState } from "preact/hooks";
 import type { RevisionState, ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ActionButton } from "../components/action.tsx";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import { AppBackups } from "./app_backups.tsx";
 import { AppCopies } from "./app_copies.tsx";
@@ -57,7 +58,11 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       </div>
       {app && <Urls urls={app.urls} privateUrls={app.privateUrls} />}
       {problem && <p class="problem" role="alert">{problem}</p>}
-      {app?.pendingMoves.map((text) => <p key={text}>{text}</p>)}
+      {app?.pendingMoves.map((text) => (
+        <p key={text}>
+          <AgentText text={text} />
+        </p>
+      ))}
       {app && <ProblemList cluster={cluster} application={app.name} />}
       {app && (
         <>
@@ -141,7 +146,11 @@ function Revision(
           />
         )}
       </div>
-      {problem !== "" && <p class="problem">{problem}</p>}
+      {problem !== "" && (
+        <p class="problem">
+          <AgentText text={problem} />
+        </p>
+      )}
       <Differences changes={changes} />
     </li>
   );

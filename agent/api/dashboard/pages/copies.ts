@@ -2,7 +2,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Tone } from "../components/status.tsx";
 import { formatDuration, formatNames, formatTime } from "../format.ts";
-import { volumeTitleIn } from "./volume_title.ts";
+import { volumeTitleIn } from "../volume_title.ts";
 
 /** A volume or directory of an application, and how well the data is protected against the loss of a node. */
 export interface AppData {

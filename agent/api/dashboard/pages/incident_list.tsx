@@ -1,5 +1,6 @@
 import { useState } from "preact/hooks";
 import type { Incident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
@@ -99,7 +100,9 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
   return (
     <li>
       <div class="head">
-        <span class={`status ${tone}`}>{title}</span>
+        <span class={`status ${tone}`}>
+          <AgentText text={title} />
+        </span>
         <time dateTime={new Date(startedAtMs).toISOString()}>
           {periodOf(episode, cluster.agentTime(cluster.heardMs))}
         </time>
@@ -128,7 +131,7 @@ function EpisodeItem({ cluster, episode, application, onShowLog }: IncidentsProp
         <p key={`${incident.application} ${incident.services}`}>
           {application === undefined && <Owner cluster={cluster} incident={incident} />}
           {application === undefined && ": "}
-          {incident.failure} {incident.response} {incident.impact}
+          <AgentText text={`${incident.failure} ${incident.response} ${incident.impact}`} />
         </p>
       ))}
       {!isWhole && (incidents.length > SHOWN_AFFECTED || rows.length > SHOWN_ROWS) && (

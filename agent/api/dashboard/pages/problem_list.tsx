@@ -6,7 +6,7 @@ import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/gr
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";
-import { useDirectoryPaths } from "../components/directory_paths.tsx";
+import { AgentText } from "../components/agent_text.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { formatClock } from "../format.ts";
 import { linkTo } from "../route.ts";
@@ -23,8 +23,6 @@ const FORECASTS_MS = 60_000;
 interface View {
   cluster: Cluster;
   limit: number;
-  /** Shows the managed directories in a text by their paths. */
-  withPaths: (text: string) => string;
 }
 
 /**
@@ -58,11 +56,7 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
   const answers = application === undefined && present.problem === undefined
     ? present.value?.answers
     : undefined;
-  const withPaths = useDirectoryPaths([
-    ...[...findings, ...risks.flat()].flatMap(({ subject, text }) => [subject, text]),
-    ...[answers?.running, answers?.data, answers?.backup].flatMap((answer) => answer?.text ?? []),
-  ]);
-  const summary = answers && <Summary answers={answers} withPaths={withPaths} />;
+  const summary = answers && <Summary answers={answers} />;
   if (causes.length + risks.length === 0 && problem === undefined) return summary ?? null;
   const lists = [
     risks,
@@ -70,7 +64,7 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
     ...causes.map(({ effects }) => linesOf(effects)),
   ];
   const isCut = [...lists, ...lists.flat()].some(({ length }) => length > limit);
-  const view = { cluster, limit, withPaths };
+  const view = { cluster, limit };
   return (
     <>
       {summary}
@@ -109,12 +103,16 @@ const TONES: Record<string, string> = {
  * old the last backup is.
  */
 function Summary(
-  { answers: { running, data, backup }, withPaths }: Pick<View, "withPaths"> & { answers: Answers },
+  { answers: { running, data, backup } }: { answers: Answers },
 ) {
   return (
     <section class="panel answers" aria-label="Summary">
       {[running, data, backup].map((answer, at) =>
-        answer && <p key={at} class={`status ${TONES[answer.state] ?? "warn"}`}>{withPaths(answer.text)}</p>
+        answer && (
+          <p key={at} class={`status ${TONES[answer.state] ?? "warn"}`}>
+            <AgentText text={answer.text} />
+          </p>
+        )
       )}
     </section>
   );
@@ -124,15 +122,23 @@ function CauseItem({ cause: { status, findings, effects }, ...view }: View & { c
   const [{ commands, probedAtMs }] = findings;
   const { text, remedy } = wordingOf(findings);
   const advice = commands.length > 0 ? `${remedy}: ${commands.join("; ")}` : remedy;
-  const [claim, ...details] = view.withPaths(text).split(": ");
+  const [claim, ...details] = text.split(": ");
   return (
     <li>
       <h3 class={`status ${toneOf(status)}`}>
         <Statement like={findings} text={claim} {...view} />
-        {details.length > 0 && <span class="details">: {details.join(": ")}</span>}
+        {details.length > 0 && (
+          <span class="details">
+            : <AgentText text={details.join(": ")} />
+          </span>
+        )}
       </h3>
       {effects.length > 0 && <Lines lines={linesOf(effects)} {...view} />}
-      {remedy && <p>What to do: {view.withPaths(advice)}</p>}
+      {remedy && (
+        <p>
+          What to do: <AgentText text={advice} />
+        </p>
+      )}
       {probedAtMs > 0 && (
         <p>
           As of {formatClock(probedAtMs)}. To look again now, run "hypercore check" on{" "}
@@ -163,7 +169,7 @@ function Lines({ lines, hasRemedies, ...view }: View & { lines: Finding[][]; has
  * "it" of the text, as in "n1 is down".
  */
 function Statement(
-  { like, text, cluster, limit, withPaths }: View & { like: readonly Finding[]; text: string },
+  { like, text, cluster, limit }: View & { like: readonly Finding[]; text: string },
 ) {
   return (
     <>
@@ -173,13 +179,13 @@ function Statement(
           <Fragment key={at}>
             {at > 0 && ", "}
             {link === undefined || link === location.hash
-              ? withPaths(finding.subject)
+              ? <AgentText text={finding.subject} />
               : <a href={link}>{finding.subject}</a>}
           </Fragment>
         );
       })}
       {like.length > limit && ` and ${like.length - limit} more`}
-      {`: ${withPaths(text)}`.replace(/^: it /, like.length === 1 ? " " : ": each ")}
+      <AgentText text={`: ${text}`.replace(/^: it /, like.length === 1 ? " " : ": each ")} />
     </>
   );
 }

@@ -13,7 +13,7 @@ export function removalText(name: string, volumes: readonly VolumeOutcome[]): st
   return [
     `${name} was removed`,
     deleted && `Deleted volumes: ${deleted}`,
-    kept && `Kept volumes, which "hypercore volume remove NAME" deletes: ${kept}`,
+    kept && `Kept volumes: ${kept}. The page Volumes has their names for "hypercore volume remove NAME"`,
     covered && `Kept managed directories: ${covered}`,
   ].filter((part) => part !== "").join(". ");
 }

@@ -10,6 +10,6 @@ Deno.test("the message after a removal names the deleted and the kept volumes", 
   assert.equal(removalText("shop", []), "shop was removed");
   assert.match(
     removalText("shop", volumes),
-    /Deleted volumes: shop_pg on n1\. Kept .*volume remove.*: files on n1 \(it is external\)$/,
+    /Deleted volumes: shop_pg on n1\. Kept volumes: files on n1 \(it is external\)\. .*volume remove/,
   );
 });

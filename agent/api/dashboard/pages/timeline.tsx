@@ -1,6 +1,7 @@
 import { Fragment } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { Icon } from "../components/icon.tsx";
@@ -126,7 +127,8 @@ const Event = memo((
   <li class={tone}>
     <time dateTime={new Date(atMs).toISOString()}>{formatClock(atMs)}</time>
     <span class="event">
-      {link === undefined ? <strong>{subject}</strong> : <a href={link}>{subject}</a>} {text}
+      {link === undefined ? <strong>{subject}</strong> : <a href={link}>{subject}</a>}{" "}
+      <AgentText text={text} />
     </span>
   </li>
 ));

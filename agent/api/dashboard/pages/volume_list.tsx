@@ -1,4 +1,5 @@
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
@@ -7,7 +8,7 @@ import { linkTo } from "../route.ts";
 import { type Column, Table } from "../components/table.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
-import { volumeTitle } from "./volume_title.ts";
+import { volumeTitle } from "../volume_title.ts";
 
 /**
  * How often the list of volumes is refreshed to show new backups and the progress of operations, in
@@ -51,7 +52,9 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
           )}
           {item.anonymous && <small>declared by the image</small>}
           {value?.operations.filter(({ volume }) => volume === item.name).map((each, index) => (
-            <small key={index}>{operationText(each)}</small>
+            <small key={index}>
+              <AgentText text={operationText(each)} />
+            </small>
           ))}
         </div>
       ),
@@ -106,8 +109,16 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
       title: "Problem",
       cell: ({ problem, warnings, restoredAtMs }) => (
         <>
-          {problem && <span class="bad">{problem}</span>}
-          {warnings.map((text) => <small key={text} class="reason warn">{text}</small>)}
+          {problem && (
+            <span class="bad">
+              <AgentText text={problem} />
+            </span>
+          )}
+          {warnings.map((text) => (
+            <small key={text} class="reason warn">
+              <AgentText text={text} />
+            </small>
+          ))}
           {restoredAtMs > 0n && (
             <small class="reason bad">restored as of {formatTime(Number(restoredAtMs), nowMs)}</small>
           )}

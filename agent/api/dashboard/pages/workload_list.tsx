@@ -4,7 +4,7 @@ import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import { type Cluster, runTimeMs, titleOf } from "../cluster.ts";
 import { ActionButton } from "../components/action.tsx";
-import { WithPaths } from "../components/directory_paths.tsx";
+import { AgentText } from "../components/agent_text.tsx";
 import type { RunOptions } from "../components/actions.ts";
 import { Spark } from "../components/chart.tsx";
 import { Status, statusOf } from "../components/status.tsx";
@@ -80,7 +80,7 @@ function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
           <Status status={statusOf(item)} />
           {item.reason !== "" && (
             <small class="reason">
-              <WithPaths text={item.reason} />
+              <AgentText text={item.reason} />
             </small>
           )}
         </>

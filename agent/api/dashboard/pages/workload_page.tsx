@@ -1,6 +1,6 @@
 import type { NodeMetrics, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { ActionButton } from "../components/action.tsx";
-import { WithPaths } from "../components/directory_paths.tsx";
+import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import { Chart } from "../components/chart.tsx";
@@ -14,6 +14,7 @@ import {
   formatMs,
   formatRate,
 } from "../format.ts";
+import { PrivateMark } from "./app_list.tsx";
 import { LogView } from "./log_view.tsx";
 import { TerminalSection } from "./terminal.tsx";
 import { followMoves } from "../outcomes.ts";
@@ -54,7 +55,7 @@ export function WorkloadPage({ cluster, name }: { cluster: Cluster; name: string
       </div>
       {workload.reason !== "" && (
         <p class="problem">
-          <WithPaths text={workload.reason} />
+          <AgentText text={workload.reason} />
         </p>
       )}
       <div class="charts">
@@ -101,6 +102,7 @@ function Attributes({ cluster, workload }: { cluster: Cluster; workload: Workloa
           <dt>Address</dt>
           <dd>
             <a href={/^https?:/.test(url) ? url : `http://${url}`} rel="noreferrer" target="_blank">{url}</a>
+            {workload.isUrlPrivate && <PrivateMark />}
           </dd>
         </>
       )}
