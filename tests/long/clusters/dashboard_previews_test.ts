@@ -35,6 +35,12 @@ function warningsIn(text: string): string[] {
   return Array.from(text.matchAll(/^warning: (.*)$/gim), ([, warning]) => warning.replace(TIME, "TIME"));
 }
 
+/** Asserts that a dialog has warnings, and that a command has printed the same ones. */
+function assertSameWarnings(dialog: string, command: string): void {
+  assert.notDeepEqual(warningsIn(dialog), [], dialog);
+  assert.deepEqual(warningsIn(dialog), warningsIn(command));
+}
+
 Deno.test("the dashboard shows the CLI's warnings and questions before an action", async (t) => {
   const images = {
     ...fakeMachine().images,
@@ -162,6 +168,12 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
     assert.deepEqual(generations(), { db, web: web + 1n });
   });
 
+  await t.step("Restart all names each service that will be down", async () => {
+    await page.click("Restart all");
+    await page.sees(/db will be down while its only replica restarts[^]*web will be down while/);
+    await closeDialog();
+  });
+
   await t.step("a rollback of the database names the downtime", async () => {
     await deploy("db:2", "web:1");
     await clickIn(/^1\s/, "Roll back");
@@ -177,7 +189,7 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
     await page.sees(/shop was rolled back to revision 1/);
     await untilRunning("db:1,web:1");
     await deploy("db:2", "web:1");
-    assert.deepEqual(warningsIn(shown), warningsIn(await cli("rollback shop 1 --yes")));
+    assertSameWarnings(shown, await cli("rollback shop 1 --yes"));
   });
 
   await t.step("a restore says what will be gone", async () => {
@@ -197,7 +209,7 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
       await deploy("db:1", "web:2");
       await page.click("Restore");
       await page.sees(/web will stay stopped .* has the image web:2, but the backup was made with web:1/);
-      const shown = warningsIn(await dialogText());
+      const shown = await dialogText();
       await updateCluster();
       await page.click("Restore shop");
       await page.sees(/shop was restored/);
@@ -205,7 +217,7 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
         /Services[^]*a restore has left it stopped[^]*Replicas[^]*a restore has left it stopped/,
       );
       assert.doesNotMatch(await page.text(), /Replicas[^]*stopped on request/);
-      assert.deepEqual(shown, warningsIn(await cli("backup restore shop")));
+      assertSameWarnings(shown, await cli("backup restore shop"));
       await clickIn(/^web/, "Start");
       await page.sees(/may migrate the restored data/);
       await page.click("Start web");
@@ -214,13 +226,57 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
     },
   );
 
+  await t.step("a single workload's restart, move and removal say what will happen", async () => {
+    await n1.running.calls.spawn(
+      create(VmSpawnRequestSchema, { name: "solo", imageRef: "web:1", memory: 64 }),
+    );
+    await page.run('location.hash = "#/workloads/solo"');
+    await page.sees(/solo\s+running/);
+    const place = () => n1.running.cluster.view.find("solo").nodeId;
+    const { identity: { nodeId: target } } = nodes.find(({ identity }) => identity.nodeId !== place())!;
+    await page.click("Restart");
+    await page.sees(/solo will be down until it runs again\. It keeps its files/);
+    await page.click("Restart");
+    await page.sees(/solo was restarted/);
+
+    await page.click("Move");
+    await page.sees(/solo will move to another node/);
+    await page.tab.select("dialog [name=to]", target);
+    await page.sees(/solo will move to n[12],/);
+    await updateCluster();
+    assert.equal(await page.run("document.querySelector('dialog [name=to]').value"), target);
+    await page.click("Move");
+    await page.sees(/solo was moved/);
+    await until("solo is on the other node", () => place() === target);
+
+    await page.click("Stop");
+    await page.sees(/Warning: solo will be deleted, with all files that are not in a volume/);
+    await page.click("Stop solo");
+    await page.sees(/This workload was stopped/);
+  });
+
+  await t.step("a cordon warns if no other node accepts workloads", async () => {
+    await page.run('location.hash = "#/nodes/n2"');
+    await page.click("Cordon");
+    await page.sees(/n2 will get no new workloads/);
+    assert.deepEqual(warningsIn(await dialogText()), []);
+    await page.click("Cordon");
+    await page.tab.waitForFunction("document.querySelector('dialog') === null");
+    await page.sees(/Uncordon/);
+    await page.run('location.hash = "#/nodes/n1"');
+    await page.click("Cordon");
+    await page.sees(/It keeps the 2 workloads that it has\s+Warning: no other node accepts new workloads/);
+    await closeDialog();
+    await cli("node uncordon n2");
+  });
+
   await t.step("a drain names what cannot move", async () => {
     await page.run('location.hash = "#/nodes/n1"');
     await page.click("Drain");
     await page.sees(/shop\/db.1, shop\/web.1 will stay on n1: no other node can run it/);
-    const shown = warningsIn(await dialogText());
+    const shown = await dialogText();
     await closeDialog();
-    assert.deepEqual(shown, warningsIn(await cli("node drain n1", 1)));
+    assertSameWarnings(shown, await cli("node drain n1", 1));
     await cli("node uncordon n1");
   });
 
@@ -231,8 +287,8 @@ Deno.test("the dashboard shows the CLI's warnings and questions before an action
     assert.deepEqual(warningsIn(await dialogText()), []);
     await page.click("Also delete its volumes");
     await page.sees(/all data in shop_db, shop_web will be deleted/);
-    const shown = warningsIn(await dialogText());
+    const shown = await dialogText();
     await closeDialog();
-    assert.deepEqual(shown, warningsIn(await cli("remove shop --volumes")));
+    assertSameWarnings(shown, await cli("remove shop --volumes"));
   });
 });

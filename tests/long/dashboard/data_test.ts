@@ -10,6 +10,10 @@ const IMAGE = "test/notes:1";
 const COMPOSE = `services:
   app: { image: "${IMAGE}", command: [sleep, 1d], stop_signal: SIGKILL, volumes: [./data:/data] }
 `;
+const TENANT = `services:
+  app: { image: "${IMAGE}", command: [sleep, 1d], stop_signal: SIGKILL, volumes: ["data:/data"] }
+volumes: { data: {} }
+`;
 /** Cards and rows outside the window are not drawn. */
 const TALL = { width: 1280, height: 2400 };
 
@@ -53,6 +57,25 @@ Deno.test("a single machine's dashboard lists offsite backups, and restores them
     await page.sees(new RegExp(`volume "${notes.dir}" is restored as of`));
     await page.click("Cluster");
     await page.sees(new RegExp(`Older data was restored: ${notes.dir} was[^]*acknowledge ${notes.dir}"`));
+    await page.click("notes");
+  });
+
+  await step(t, "a tenant's Back up writes to the offsite target", async () => {
+    await Deno.writeTextFile(`${n1.dir}/acme.yaml`, TENANT);
+    await n1.ok("deploy", "-p", "acme", "-f", `${n1.dir}/acme.yaml`);
+    const token = await n1.ok("token", "create", "acme", "--role", "operate", "--scope", "acme", "--data");
+    await page.click("Log out");
+    await page.tab.locator("input[type=password]").fill(token.trim());
+    await page.click("Log in");
+    await page.click("Applications");
+    await page.click("acme");
+    await page.sees(/No offsite backup has the data of acme/);
+    await page.click("Back up");
+    await page.sees(/the backup will contain acme_data/);
+    await page.click("Back up now");
+    await page.sees(/acme is backed up offsite/);
+    await page.sees(/Offsite backups\s+acme_data offsite/);
+    await page.tab.goto((await n1.ok("dashboard")).trim());
     await page.click("notes");
   });
 

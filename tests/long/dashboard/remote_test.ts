@@ -66,7 +66,9 @@ Deno.test("the dashboard works from another machine", async (t) => {
   await step(t, "Renew orders one new certificate", async () => {
     const before = await n1.ok("certificates", "--json");
     await page.click("Renew");
-    await page.sees(/new certificate for shop\.test\?/);
+    await page.sees(
+      /new certificate for shop\.test\?[^]*Warning: the cluster would renew the certificate by itself/,
+    );
     assert.equal(await pebble.issued(), 1);
     await page.click("Renew");
     await page.sees(/certificate for shop\.test is ordered/);
@@ -80,11 +82,25 @@ Deno.test("the dashboard works from another machine", async (t) => {
   await step(t, "a domain without an address says why it has no certificate, until it has one", async () => {
     await deploy(n1, "blog");
     await page.sees(/blog\.test\s+none[\s–]+blog\.test has no address: create an A record/);
+    await page.click("Cluster");
+    await page.sees(/Needs attention[^]*blog\.test has no certificate yet: blog\.test has no address/);
+    await page.click("Domains");
     await pebble.point("blog.test", [NODE]);
     await page.click("Renew");
-    await page.sees(/new certificate for blog\.test\?/);
+    await page.sees(
+      /new certificate for blog\.test\?[^]*may fail like the last one: blog\.test has no address/,
+    );
     await page.click("Renew");
     await page.sees(/blog\.test\s+valid for/);
+  });
+
+  await step(t, "certificates renew prints the dialog's warning", async () => {
+    await page.click("Renew");
+    await page.sees(/Warning: /);
+    const [, warning] = /^Warning: (.*)$/m.exec(await page.text())!;
+    await page.click("Cancel");
+    const { err } = await n1.cli(["certificates", "renew", "blog.test"]);
+    assert(err.includes(`warning: ${warning}\n`), err);
   });
 
   await step(t, "behind TLS, Log out ends the session", async () => {
@@ -182,8 +198,10 @@ async function serveDashboard(
   host: TestHost,
   { token, dir }: { token: string; dir: string },
 ): Promise<DashboardCommand> {
+  // Without a bundle, Deno needs its cache, which is in the real home directory.
+  const DENO_DIR = Deno.env.get("DENO_DIR") ?? `${Deno.env.get("HOME")}/.cache/deno`;
   const child = host.spawn(...invocation(["dashboard", "--api", `https://${NODE}:${API_PORT}`]), {
-    env: { HYPERCORE_TOKEN: token, HOME: `${dir}/laptop`, HYPERCORE_DATA_DIR: `${dir}/laptop` },
+    env: { HYPERCORE_TOKEN: token, HOME: `${dir}/laptop`, HYPERCORE_DATA_DIR: `${dir}/laptop`, DENO_DIR },
     stdin: "null",
     stdout: "piped",
     stderr: "inherit",
