@@ -54,10 +54,10 @@ export function volumeTitleIn(volumes: readonly Volume[], name: string): string 
 }
 
 /**
- * Returns the mount path in the name of a replica's volume, for when no node has reported the path. Returns
+ * Returns the mount path in the name of a service's volume, for when no node has reported the path. Returns
  * undefined for other names, and for paths with escaped characters. See runtime/volumes/generated_names.ts.
  */
 function pathIn(name: string): string | undefined {
-  const parts = /\.\.([a-z0-9]+(?:[.-][a-z0-9]+)*)--[a-z0-9]{1,8}$/.exec(name)?.[1];
+  const parts = /\.\.([a-z0-9]+(?:[.-][a-z0-9]+)*)(?:--[a-z0-9]{1,8})?$/.exec(name)?.[1];
   return parts && `/${parts.replaceAll(".", "/")}`;
 }

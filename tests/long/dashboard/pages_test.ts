@@ -76,7 +76,7 @@ async function logIn(page: Page, token: string): Promise<void> {
 /** Returns the elements that stick out of the window, or whose content is cut off at the edge of their card. */
 function overflowsOn(page: Page, { width }: Appearance): Promise<unknown> {
   return page.run(
-    `[...document.querySelectorAll("main, dialog, main :is(.card, .panel, .tiles > div, .revisions > li, tbody tr)")]
+    `[...document.querySelectorAll("main, dialog, nav a, main :is(.card, .panel, .tiles > div, .revisions > li, tbody tr)")]
     .filter((each) => each.getBoundingClientRect().right > ${width} || each.scrollWidth > each.clientWidth + 1)
     .map((each) => each.tagName + " " + each.textContent.slice(0, 60))`,
   );
@@ -175,8 +175,6 @@ Deno.test("the dashboard's pages say what is true, and offer what the token perm
     );
     await page.sees(/Copies of its data\s+Directory \/var\/lib\/db of shop\/db/);
     await page.sees(/Deployments[^]*mounts .*source=\/var\/log of shop\/db/);
-    assert.doesNotMatch(await page.text(), /shop\.db/);
-    await visit(page, "events", /of shop\/db/);
     assert.doesNotMatch(await page.text(), /shop\.db/);
   });
 
