@@ -2,6 +2,7 @@ import { ipv6Of } from "../network/ipv6/addresses.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
 import type { Accelerator, VmProvider } from "./selection.ts";
+import { isAtLeast, type VmmVersion } from "./version.ts";
 
 /**
  * Paths inside the container in which the VMM runs. The script supervisor.sh hardcodes all of them except the
@@ -28,6 +29,8 @@ export const KVM = { path: "/dev/kvm", major: 10, minor: 232 };
 export interface Machine {
   architecture: Architecture;
   accelerator: Accelerator;
+  /** Absent for QEMU, and if the VMM names no release. */
+  vmmVersion?: VmmVersion;
   cpus: number;
   memoryMiB: number;
   /** Limit of open files in the VMM's container. */
@@ -135,11 +138,23 @@ const cloudHypervisor: VmDriver = {
       ["--fs", `tag=share,socket=${VMM_PATHS.virtiofs}`],
       ["--balloon", "size=0,free_page_reporting=on"],
       ["--net", ...TAPS.map(({ name, mac }) => `tap=${name},mac=${mac}`)],
-      machine.isPrivileged ? ["--disk", `path=${VMM_PATHS.modules},readonly=on`] : [],
+      machine.isPrivileged ? ["--disk", cloudHypervisorModules(machine)] : [],
       ["--serial", "tty", "--console", "off"],
     ].flat(),
   }),
 };
+
+/**
+ * The first release of Cloud Hypervisor with the disk option `image_type`. Earlier releases reject the option,
+ * and releases from 52 on deprecate disks without it.
+ */
+const FIRST_WITH_IMAGE_TYPE: VmmVersion = { major: 50, minor: 1 };
+
+function cloudHypervisorModules({ vmmVersion }: Machine): string {
+  const disk = `path=${VMM_PATHS.modules},readonly=on`;
+  const hasImageType = vmmVersion !== undefined && isAtLeast(vmmVersion, FIRST_WITH_IMAGE_TYPE);
+  return hasImageType ? `${disk},image_type=raw` : disk;
+}
 
 const FIRECRACKER_MODULES = {
   drive_id: "modules",

@@ -14,6 +14,7 @@ import {
   type VmSelection,
   type VmSettings,
 } from "./selection.ts";
+import { checkedVersion, type VmmVersion } from "./version.ts";
 
 /** Debian's packages of the programs that every virtual machine needs, by program. */
 const COMMON_PACKAGES: Readonly<Record<string, string>> = {
@@ -38,6 +39,9 @@ const OTHER_PACKAGES: Readonly<Record<string, string>> = {
 
 const PACKAGES = { ...COMMON_PACKAGES, ...OTHER_PACKAGES };
 
+/** The Debian packages that virtual machines use. */
+export const VM_PACKAGES: readonly string[] = Object.values(PACKAGES);
+
 /** Directory of the virtiofsd that QEMU shipped until version 7.2. The successor is in /usr/libexec. */
 const LEGACY_VIRTIOFSD_DIR = "/usr/lib/qemu";
 
@@ -49,6 +53,8 @@ export interface ResolvedVm {
   accelerator: Accelerator;
   /** Path of the VMM. */
   program: string;
+  /** Absent for QEMU, and if the VMM names no release. */
+  vmmVersion?: VmmVersion;
   /** The virtiofsd to use. Absent if the guest's root is a disk. */
   virtiofsd?: { program: string; isLegacy: boolean };
   /** Why the virtual machine cannot be suspended to a file; absent if it can. */
@@ -91,6 +97,7 @@ export class VmHost {
     const { provider, kernel } = selection;
     const driver = DRIVERS[provider];
     const program = this.#require(driver.program(Deno.build.arch));
+    const vmmVersion = await checkedVersion(provider, program);
     const files = this.#require(driver.root === "virtiofs" ? "virtiofsd" : "mkfs.ext4");
     for (const name of Object.keys(COMMON_PACKAGES)) this.#require(name);
     this.#kernel(kernel);
@@ -108,6 +115,7 @@ export class VmHost {
       provider,
       accelerator,
       program,
+      vmmVersion,
       suspendBlocker,
       ...driver.root === "virtiofs" && { virtiofsd },
     };

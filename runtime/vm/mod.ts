@@ -355,6 +355,7 @@ export class VirtualMachines {
     const { args, config } = DRIVERS[vm.provider].launch({
       architecture: Deno.build.arch,
       accelerator,
+      vmmVersion: vm.vmmVersion,
       cpus: virtualCpus(spec, navigator.hardwareConcurrency),
       memoryMiB: vmMemory(spec.linux.resources.memory.limit).guestMiB,
       maxOpenFiles,

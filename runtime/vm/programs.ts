@@ -13,7 +13,7 @@ export async function librariesOf(programs: readonly string[], find: FindProgram
   return [...new Set([...linked.matchAll(/(\/\S+) \(0x/g)].map(([, path]) => path))];
 }
 
-/** Runs a host program while building the files for guests, and returns its output. Throws `precondition`. */
+/** Runs a host program that virtual machines need, and returns its output. Throws `precondition`. */
 export async function outputOf(program: string, args: readonly string[]): Promise<string> {
   const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS });
   // ldd fails if one of the programs is static, and still lists the libraries of the others.

@@ -12,6 +12,7 @@ import { MAX_KERNEL_BYTES } from "./kernel.ts";
 import { chooseAccelerator, DEFAULT_VM_SETTINGS, parseVmSelection, vmMemory } from "./selection.ts";
 import { guestSpec, virtualCpus, vmmSpec } from "./specs.ts";
 import { MAX_REPORT_BYTES, VmState } from "./state.ts";
+import { checkedVersion } from "./version.ts";
 
 const MACHINE: Machine = {
   architecture: "x86_64",
@@ -181,6 +182,46 @@ Deno.test("a node names the package, kernel or device that it lacks", async () =
     /needs KVM, but .* with --vm-emulation/,
   );
   assert.deepEqual(await host(searchPath()).providers(), []);
+});
+
+/** Writes a program that prints a line, as a VMM does for `--version`. */
+async function writeVmm(path: string, line: string): Promise<string> {
+  await Deno.writeTextFile(path, `#!/bin/sh\necho '${line}'\n`, { mode: 0o755 });
+  return path;
+}
+
+Deno.test("a Firecracker before 1.14 is rejected with its version and the remedy", async () => {
+  await using dir = await tempDir();
+  const host = new VmHost({ dataDir: dir.path, searchPath: [dir.path], settings: DEFAULT_VM_SETTINGS });
+  const cases = {
+    "v0.25.2": /Firecracker 0\.25 at ".*" is too old; put Firecracker 1\.14 or later into/,
+    "v1.9.1": /Firecracker 1\.9 at/,
+    "v1.13.1": /Firecracker 1\.13 at/,
+    "v1.14.0": /"mkfs.ext4" is missing/,
+    "v2.0.0-dev": /"mkfs.ext4" is missing/,
+  };
+  for (const [version, message] of Object.entries(cases)) {
+    await writeVmm(`${dir.path}/firecracker`, `Firecracker ${version}`);
+    await assert.rejects(host.check({ provider: "firecracker" }), { code: "precondition", message });
+  }
+});
+
+Deno.test("Cloud Hypervisor gets a disk's image type only if its release has the option", async () => {
+  await using dir = await tempDir();
+  const cases = {
+    "v49.0": false,
+    "v50.0.0": false,
+    "v50.1": true,
+    "v53.0-7-g0a1b2c": true,
+    "nightly": false,
+  };
+  for (const [version, hasType] of Object.entries(cases)) {
+    const program = await writeVmm(`${dir.path}/cloud-hypervisor`, `cloud-hypervisor ${version}`);
+    const vmmVersion = await checkedVersion("cloud-hypervisor", program);
+    const { args } = DRIVERS["cloud-hypervisor"].launch({ ...MACHINE, isPrivileged: true, vmmVersion });
+    const disk = args[args.indexOf("--disk") + 1];
+    assert.equal(disk, `path=/modules,readonly=on${hasType ? ",image_type=raw" : ""}`, version);
+  }
 });
 
 Deno.test("boot files are built again if a source has changed, and only from a kernel", async () => {
