@@ -9,7 +9,8 @@ const PARSER_TIMEOUT_MS = 30_000;
 /**
  * AppArmor profile of the containers, for defense in depth in addition to capabilities, seccomp and read-only
  * mounts. Only this profile prevents signals to processes outside of containers, and restricts the socket
- * families of `socketcall`, whose arguments seccomp filters cannot read.
+ * families of `socketcall`, whose arguments seccomp filters cannot read. The kernel opens a packet socket only
+ * for a process with CAP_NET_RAW.
  */
 export const APPARMOR_PROFILE = `profile ${PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {
   capability,
@@ -17,6 +18,7 @@ export const APPARMOR_PROFILE = `profile ${PROFILE_NAME} flags=(attach_disconnec
   network inet,
   network inet6,
   network netlink,
+  network packet,
   network unix,
   unix,
 
@@ -49,6 +51,8 @@ export class AppArmor {
   readonly #enabledFile: string;
   readonly #profilesFile: string;
   readonly #run: RunCommand;
+  /** Whether this process has loaded the profile. A profile that it finds in the kernel may be another release's. */
+  #hasLoaded = false;
 
   constructor(options: AppArmorOptions = {}) {
     this.#enabledFile = options.enabledFile ?? "/sys/module/apparmor/parameters/enabled";
@@ -58,7 +62,8 @@ export class AppArmor {
 
   /**
    * Returns the name of the AppArmor profile for a container. `wanted` is the name of a loaded profile, or `unconfined`. The
-   * default is {@linkcode APPARMOR_PROFILE}, which is loaded if necessary.
+   * default is {@linkcode APPARMOR_PROFILE}, which is loaded if necessary. The first call replaces a loaded version of it, also
+   * for the containers that are running.
    *
    * Returns undefined if the machine has no AppArmor or no `apparmor_parser`, or if the agent runs in a system container (LXC) without
    * access to AppArmor. Throws `precondition` if `wanted` names a profile that is not loaded (also without AppArmor), and `failed` if
@@ -70,7 +75,8 @@ export class AppArmor {
     if (wanted === "unconfined") return isEnabled ? wanted : undefined;
     const loaded = isEnabled ? profiles.split("\n") : [];
     const name = wanted ?? PROFILE_NAME;
-    if (loaded.some((line) => line.startsWith(`${name} (`))) return name;
+    const isLoaded = loaded.some((line) => line.startsWith(`${name} (`));
+    if (isLoaded && (wanted !== undefined || this.#hasLoaded)) return name;
     if (wanted !== undefined) {
       throw new RuntimeError(
         "precondition",
@@ -85,14 +91,16 @@ export class AppArmor {
         stdin: APPARMOR_PROFILE,
         timeoutMs: PARSER_TIMEOUT_MS,
       });
+      this.#hasLoaded = code === 0;
       if (code === 0) return PROFILE_NAME;
       throw new RuntimeError(
         "failed",
         `Cannot load AppArmor profile "${PROFILE_NAME}": ${stderr.trim() || `exit code ${code}`}`,
       );
     } catch (error) {
-      if (error instanceof RuntimeError && error.code === "precondition") return undefined;
-      throw error;
+      const lacksParser = error instanceof RuntimeError && error.code === "precondition";
+      if (!lacksParser) throw error;
+      return isLoaded ? PROFILE_NAME : undefined;
     }
   }
 

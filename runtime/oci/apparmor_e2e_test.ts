@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type CommandRequest, runCommand } from "../lib/command.ts";
-import { AppArmor } from "./apparmor.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { AppArmor, APPARMOR_PROFILE } from "./apparmor.ts";
 
 Deno.test("the AppArmor profile is valid and loaded once, where the kernel has AppArmor", async () => {
   const dir = await Deno.makeTempDir();
@@ -43,6 +44,30 @@ Deno.test("the AppArmor profile is valid and loaded once, where the kernel has A
       appArmor.profile("docker"),
       /AppArmor profile "docker": this node has not loaded it/,
     );
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("a new agent replaces the loaded AppArmor profile by one with packet sockets", async () => {
+  const dir = await Deno.makeTempDir();
+  const files = { enabledFile: `${dir}/enabled`, profilesFile: `${dir}/profiles` };
+  const loads: CommandRequest[] = [];
+  const appArmor = new AppArmor({
+    ...files,
+    run(request: CommandRequest) {
+      loads.push(request);
+      return Promise.resolve({ code: 0, stdout: "", stderr: "" });
+    },
+  });
+  try {
+    await Deno.writeTextFile(files.enabledFile, "Y\n");
+    await Deno.writeTextFile(files.profilesFile, "hypercore-container (enforce)\n");
+    for (let i = 0; i < 2; i++) assert.equal(await appArmor.profile(), "hypercore-container");
+    assert.deepEqual(loads.map(({ args, stdin }) => [args[0], stdin]), [["--replace", APPARMOR_PROFILE]]);
+    assert.match(APPARMOR_PROFILE, /^ +network packet,$/m);
+    const run = () => Promise.reject(new RuntimeError("precondition", "no parser"));
+    assert.equal(await new AppArmor({ ...files, run }).profile(), "hypercore-container");
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
