@@ -1,17 +1,23 @@
+import { sleep } from "../../../runtime/lib/async.ts";
 import type { RunCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Io } from "../../io.ts";
 
 /** Timeout of an apt or dpkg command, in milliseconds. */
 const APT_TIMEOUT_MS = 3_600_000;
 /**
- * How long apt waits for the dpkg lock, in seconds. Another apt may hold it, such as the automatic upgrade
+ * How long to wait for one of apt's locks, in seconds. Another apt may hold it, such as the automatic upgrade
  * after a machine's first boot.
  */
 const LOCK_TIMEOUT_SECONDS = 600;
 const LOCK_OPTION = `--option=DPkg::Lock::Timeout=${LOCK_TIMEOUT_SECONDS}`;
+/** How often to try again while another apt has locked a directory, in milliseconds. */
+const LOCK_RETRY_MS = 1_000;
+/** Matches apt's errors if another process has locked a directory. apt exits with 100 for every error. */
+const DIRECTORY_LOCKED = /^E: Could not get lock .*^E: Unable to lock directory /ms;
 const INSTALL_FLAGS = ["--yes", "--no-install-recommends", "--no-remove"];
 
 /**
@@ -22,6 +28,21 @@ export interface AptOptions {
   run: RunCommand;
   io: Io;
   dryRun?: boolean;
+}
+
+/** The failure of a command of apt or dpkg. */
+class AptError extends Error {
+  /** apt's first error message. */
+  readonly reason: string;
+  /** Whether another apt has locked the package lists or the downloaded packages. */
+  readonly isLocked: boolean;
+
+  constructor(command: readonly string[], { code, stderr }: { code: number; stderr: string }) {
+    const reason = (/^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1)) || `exit code ${code}`;
+    super(`"${command.join(" ")}" failed: ${reason}`);
+    this.reason = reason;
+    this.isLocked = DIRECTORY_LOCKED.test(stderr);
+  }
 }
 
 /**
@@ -40,6 +61,19 @@ export async function aptInstall(names: readonly string[], options: AptOptions):
 }
 
 /**
+ * Marks as wanted those of the packages that apt has installed only as dependencies, so that `apt-get autoremove`
+ * keeps them. Returns whether there were any. Throws an Error with apt's message.
+ */
+export async function aptKeep(names: readonly string[], options: AptOptions): Promise<boolean> {
+  const listed = (await aptOutput(options, ["apt-mark", "showauto", ...names])).split("\n");
+  const automatic = [...new Set(names)].filter((name) => listed.includes(name));
+  if (automatic.length === 0) return false;
+  await options.io.out(commandLine`apt-mark manual ${automatic}\n`);
+  if (!options.dryRun) await aptOutput(options, ["apt-mark", "manual", ...automatic]);
+  return true;
+}
+
+/**
  * Installs a package file silently, even over the same or a newer version. With `simulates`, only checks
  * whether that is possible. `env` holds variables for the package's scripts. Throws an Error with apt's
  * message.
@@ -52,13 +86,28 @@ export async function aptInstallFile(
   },
 ): Promise<void> {
   const flags = [...INSTALL_FLAGS, "--reinstall", "--allow-downgrades", ...simulates ? ["--simulate"] : []];
-  await aptOutput({ run }, ["apt-get", "install", ...flags, path, LOCK_OPTION], { env });
+  await whenUnlocked(() => aptOutput({ run }, ["apt-get", "install", ...flags, path, LOCK_OPTION], { env }));
 }
 
 async function aptGet(args: readonly string[], options: AptOptions): Promise<void> {
   await options.io.out(commandLine`apt-get ${args}\n`);
   if (options.dryRun) return;
-  await aptOutput(options, ["apt-get", ...args, LOCK_OPTION]);
+  await whenUnlocked(() => aptOutput(options, ["apt-get", ...args, LOCK_OPTION]), options.io);
+}
+
+/**
+ * Repeats a call of `apt-get` while another apt has locked the package lists or the downloaded packages.
+ * {@linkcode LOCK_OPTION} makes apt wait only for dpkg's lock.
+ */
+async function whenUnlocked(call: () => Promise<unknown>, io?: Io): Promise<void> {
+  await retry(call, {
+    isRetryable: (error) => error instanceof AptError && error.isLocked,
+    giveUpAfterMs: LOCK_TIMEOUT_SECONDS * 1000,
+    async pause(retries, error) {
+      if (retries === 0) await io?.out(`waiting for another apt to finish: ${(error as AptError).reason}\n`);
+      await sleep(LOCK_RETRY_MS);
+    },
+  });
 }
 
 /** Runs a command of apt or dpkg, and returns its output. Throws an Error if it fails. */
@@ -78,6 +127,5 @@ export async function aptOutput(
   };
   const { code, stdout, stderr } = await run({ program, args, cwd, env, timeoutMs: APT_TIMEOUT_MS });
   if (code === 0) return stdout;
-  const reason = /^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1);
-  throw new Error(`"${command.join(" ")}" failed: ${reason || `exit code ${code}`}`);
+  throw new AptError(command, { code, stderr });
 }

@@ -61,6 +61,8 @@ import { managedDirectoriesBlocker } from "../../../agent/storage/managed_direct
 import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 
 export const NO_CHANGE = "nothing to change\n";
+/** Exists while the Debian package is installed, and while its scripts run. */
+const PACKAGE_FILE_LIST = "/var/lib/dpkg/info/hypercore.list";
 const CLIENT_HINT = ". For only the client, add --prefix ~/.local, or PREFIX=~/.local with make";
 const NEXT_STEP =
   'Next, run "sudo hypercore up" in the directory of a Compose file. Add --from-docker if Docker runs that project.\n';
@@ -133,6 +135,7 @@ export async function install(
     io,
     run: runCommand,
     exists: existsSync,
+    isPackaged: existsSync(PACKAGE_FILE_LIST),
     debianVersion: read("/etc/debian_version"),
     needsWireGuard: options.join !== undefined && agent.tunnel !== "vxlan",
   });
@@ -246,9 +249,7 @@ export async function uninstall(
  */
 export function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
   return prefix === DEFAULT_LAYOUT.prefix &&
-    ["/var/lib/dpkg/info/hypercore.list", executablePath(PACKAGE_LAYOUT)].every((path) =>
-      existsSync(root + path)
-    );
+    [PACKAGE_FILE_LIST, executablePath(PACKAGE_LAYOUT)].every((path) => existsSync(root + path));
 }
 
 /**

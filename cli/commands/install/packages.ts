@@ -1,7 +1,8 @@
+import { AGENT_PACKAGES } from "../../../runtime/host_packages.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
-import { aptInstall, type AptOptions, aptUpdate } from "./apt.ts";
+import { aptInstall, aptKeep, type AptOptions, aptUpdate } from "./apt.ts";
 import { missingPackages, program } from "./machine.ts";
 
 export interface PackageOptions extends AptOptions {
@@ -11,13 +12,29 @@ export interface PackageOptions extends AptOptions {
   needsWireGuard: boolean;
   /** Whether `--yes` was given, so that packages are installed without asking. */
   yes?: boolean;
+  /** Whether Hypercore is a Debian package, whose own dependencies keep the agent's packages installed. */
+  isPackaged?: boolean;
+}
+
+/**
+ * Installs the packages that the agent needs, and makes sure that they stay when Docker is removed. Returns
+ * whether anything has changed, or would in a dry run. Throws {@linkcode CommandError}.
+ */
+export async function installPackages(options: PackageOptions): Promise<boolean> {
+  const hasInstalled = await installMissing(options);
+  if (options.isPackaged || !program("apt-mark").some(options.exists)) return hasInstalled;
+  const hasMarked = await aptKeep(AGENT_PACKAGES, options).catch((cause) => {
+    const message = `Cannot mark the agent's packages as wanted: ${reasonOf(cause)}`;
+    throw new CommandError(message, exitCode.failed, { cause });
+  });
+  return hasInstalled || hasMarked;
 }
 
 /**
  * Installs the missing packages if the user agrees. Otherwise only lists them, and throws {@linkcode
  * CommandError} if a required one is missing. Returns whether any were installed, or would be in a dry run.
  */
-export async function installPackages(options: PackageOptions): Promise<boolean> {
+async function installMissing(options: PackageOptions): Promise<boolean> {
   const { exists, io } = options;
   const required = missingPackages(exists, options);
   const recommended = missingRecommended(options).filter(({ name }) => !required.includes(name));

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path";
+import { AGENT_PACKAGES } from "../../../runtime/host_packages.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Io } from "../../io.ts";
+import { missingPackages } from "./machine.ts";
 import { installPackages, type PackageOptions } from "./packages.ts";
 
 /** Returns the calls of apt-get on a machine that lacks some programs, and the error, if any. `typed` is the answer at a terminal. */
@@ -16,8 +18,8 @@ async function outcome(
     io: fake<Io>({ out: print, err: print, stdin, stdinIsTerminal: typed !== undefined }),
     exists: (path) => !lacks.split(" ").includes(basename(path)),
     needsWireGuard: false,
-    run({ args }) {
-      calls.push(args.filter((arg) => !arg.startsWith("--")).join(" "));
+    run({ program, args }) {
+      if (program === "apt-get") calls.push(args.filter((arg) => !arg.startsWith("--")).join(" "));
       return Promise.resolve({ code: 0, stdout: "", stderr: "" });
     },
     ...options,
@@ -60,4 +62,12 @@ Deno.test("install says why it cannot get packages", async () => {
     await outcome("runc", { yes: true, run }),
     /^Cannot install the packages: .* failed: no space$/,
   );
+});
+
+Deno.test("each package that install gets is also kept from removal, unless it is essential", async () => {
+  const all = missingPackages(() => false, { needsWireGuard: true });
+  const lacks = "update-ca-certificates ssh restic catatonit qemu-storage-daemon";
+  const recommended = (await outcome(lacks, { yes: true })).replace("update; install ", "").split(" ");
+  const unkept = [...all, ...recommended].filter((name) => !AGENT_PACKAGES.includes(name));
+  assert.deepEqual(unkept, ["mount", "perl-base"]);
 });

@@ -9,12 +9,12 @@ import {
   syncDirectory,
   syncTree,
 } from "../../../runtime/lib/files.ts";
-import { kernelDir, kvmProblem, VmHost } from "../../../runtime/vm/host.ts";
+import { kernelDir, kvmProblem, VM_PACKAGES, VmHost } from "../../../runtime/vm/host.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
-import { aptInstall, aptOutput, aptUpdate } from "./apt.ts";
+import { aptInstall, aptKeep, aptOutput, aptUpdate } from "./apt.ts";
 import { type AgentSettings, PROGRAM_DIRS } from "./machine.ts";
 
 /** Debian's package that depends on the current kernel for virtual machines. */
@@ -99,6 +99,7 @@ async function installPackages(machine: VmMachine, { io, dryRun }: Options): Pro
   // virtiofsd.
   const more = machine.host.missingPackages().filter((name) => !missing.includes(name));
   await aptInstall(more, apt);
+  await aptKeep(VM_PACKAGES, apt);
 }
 
 /**

@@ -11,6 +11,8 @@ class FakeMachine implements VmMachine {
   root = "";
   hasApt = true;
   missing = ["crun"];
+  /** The packages that are installed only as dependencies, one per line. */
+  automatic = "";
   version = "1";
   /** Program that fails. */
   broken = "";
@@ -24,7 +26,10 @@ class FakeMachine implements VmMachine {
 
   run = async ({ program, args, cwd }: CommandRequest) => {
     if (program === this.broken) return { code: 100, stdout: "", stderr: "E: broken\n" };
-    if (program === "apt-get") this.calls.push(args.filter((arg) => !arg.startsWith("--")).join(" "));
+    if (args[0] === "showauto") return { code: 0, stdout: this.automatic, stderr: "" };
+    if (program === "apt-get" || program === "apt-mark") {
+      this.calls.push(args.filter((arg) => !arg.startsWith("--")).join(" "));
+    }
     if (args[0] === "install") this.missing = args.includes("crun") ? ["virtiofsd"] : [];
     if (args[0] === "download") await Deno.writeTextFile(`${cwd}/kernel.deb`, this.version);
     if (program === "dpkg-deb") {
@@ -53,6 +58,13 @@ class FakeMachine implements VmMachine {
     Deno.removeSync(this.dataDir, { recursive: true });
   }
 }
+
+Deno.test("install --vm keeps the packages that were only dependencies", async () => {
+  using machine = new FakeMachine();
+  machine.automatic = "xz-utils\n";
+  await machine.install();
+  assert(machine.calls.includes("manual xz-utils"));
+});
 
 Deno.test("install --vm installs packages, but only unpacks the kernel, once per version", async () => {
   using machine = new FakeMachine();
