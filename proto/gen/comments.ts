@@ -1412,6 +1412,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.NodeProbe.free_memory_mib": "Memory that is neither in use nor reserved.",
   "hypercore.v1.NodeProbe.used_memory_mib": "Memory that each workload on the node uses, in MiB, by workload id.",
   "hypercore.v1.NodeProbe.missing_volume_ids": "Ids of the node's plain-directory volumes that are missing from the disk.",
+  "hypercore.v1.NodeProbe.removable_packages": "The agent's Debian packages that `apt-get autoremove` would remove, now or together with Docker.",
   "hypercore.v1.DeletedSpace": "How much space in a volume's copy is taken by deleted files, and how much by live data.",
   "hypercore.v1.LimitUse": "The current usage and the maximum of a limited resource, such as vCPUs.",
   "hypercore.v1.LimitUse.name": "Name of the limited resource, such as \"vCPUs\".",

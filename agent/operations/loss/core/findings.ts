@@ -430,6 +430,18 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
     const remedy = `install the packages that ${subject} had before its last upgrade, or a later Hypercore`;
     found.push({ status: "warning", topic: "programs", subject, text, remedy });
   }
+  if (probe.removablePackages.length > 0) {
+    const names = probe.removablePackages;
+    const command = commandLine`apt-mark manual ${names}`;
+    found.push({
+      status: "warning",
+      topic: "programs",
+      subject,
+      aspect: "packages",
+      text: `its agent needs ${names.join(", ")}, which apt can remove together with Docker, or as unused`,
+      remedy: `run "${command}" as root on ${subject}`,
+    });
+  }
   for (const failure of new Set(probe.portFailures)) {
     const remedy =
       `stop the program that uses this port on ${subject}; the agent then opens the port within a minute`;
