@@ -193,7 +193,8 @@ export class Restic {
     });
     const isComplete = code === 0;
     if (!isComplete && (code !== EXIT_INCOMPLETE || args[0] !== "backup")) {
-      throw new ResticError(args, { reason: endedBy === "SIGKILL" ? KILLED : lastLine(stderr), stderr });
+      const text = plainErrors(stderr);
+      throw new ResticError(args, { reason: endedBy === "SIGKILL" ? KILLED : lastLine(text), stderr: text });
     }
     return { isComplete, snapshots: gateway.snapshots, output };
   }
@@ -403,6 +404,20 @@ async function* startingWith<T>(first: T, rest: AsyncIterator<T>): AsyncGenerato
 
 async function entriesOf(dir: string): Promise<Deno.DirEntry[]> {
   return await Array.fromAsync(Deno.readDir(dir)).catch(ignoreMissing) ?? [];
+}
+
+/**
+ * Returns restic's error output as plain text. With `--json`, restic 0.18 and later print their final error as
+ * a JSON object on one line.
+ */
+export function plainErrors(stderr: string): string {
+  return stderr.replace(/^\{"message_type":"exit_error",.*\}$/gm, (line) => {
+    try {
+      return String(JSON.parse(line).message);
+    } catch {
+      return line; // another program, such as ssh, has written into the line
+    }
+  });
 }
 
 function lastLine(text: string): string {
