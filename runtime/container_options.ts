@@ -15,6 +15,8 @@ interface MountPoint {
 /** Mount of the socket at which the agent serves Docker's API; see `DockerSockets`. */
 export interface DockerSocketMount extends MountPoint {
   type: "docker-socket";
+  /** The id with which the socket lists this container. Absent if the container is not a replica. */
+  dockerId?: string;
 }
 
 /** Mount of a volume, which must exist; see `VolumeStore`. */

@@ -20,6 +20,7 @@ import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { requestedMemoryMib, reservedBytes, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";
+import { replicaDockerId } from "./docker_id.ts";
 import { checkCopies, checkDockerSocket, checkFileTarget, parseMounts } from "./mounts.ts";
 import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
 import {
@@ -434,9 +435,11 @@ function parseName(text: string): string | undefined {
   return text;
 }
 
-function mountsOf({ mounts }: VmSpawnRequest): WorkloadSpec["mounts"] {
+function mountsOf({ mounts, replica }: VmSpawnRequest): WorkloadSpec["mounts"] {
   try {
-    return parseMounts(mounts);
+    return parseMounts(mounts).map((mount) =>
+      mount.type === "docker-socket" && replica ? { ...mount, dockerId: replicaDockerId(replica) } : mount
+    );
   } catch (error) {
     const reason = excerpt(reasonOf(error), MAX_REASON_LENGTH);
     throw new RuntimeError("invalid", `Cannot accept mounts: ${reason}`);

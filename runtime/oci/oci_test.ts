@@ -59,6 +59,13 @@ Deno.test("reserved memory does not count when the kernel chooses what to kill",
   assert.deepEqual([score(-899), score(0)], [-500, 0]);
 });
 
+Deno.test("a container with Docker's socket has its id in its mount table", () => {
+  const sourceOf = (mounts: OciOptions["mounts"]) =>
+    buildSpec(IMAGE, { ...REQUEST, mounts }, CONTEXT).mounts.find(({ type }) => type === "devpts")!.source;
+  assert.equal(sourceOf([{ type: "docker-socket", dockerId: "0a1b" }]), "containers/0a1b/pts");
+  assert.equal(sourceOf([{ type: "volume" }]), "devpts");
+});
+
 Deno.test("a spec combines image, workload and machine", () => {
   const spec = buildSpec(IMAGE, REQUEST, CONTEXT);
   assert.deepEqual(spec.process.args, ["/start", "--serve"]);

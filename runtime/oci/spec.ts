@@ -80,7 +80,7 @@ const INIT_PATH = "/dev/init";
 
 /** The options of a container that take effect in its OCI runtime spec. `ContainerSpec` adds the others. */
 export interface OciOptions {
-  mounts?: readonly { type: string }[];
+  mounts?: readonly { type: string; dockerId?: string }[];
   id: string;
   hostname: string;
   /** Environment variables as `KEY=value`. They override variables of the image with the same name. */
@@ -249,7 +249,7 @@ function namespacesOf(
 /** Returns the default mounts of a container. */
 function containerMounts(
   { hostFiles, initProgram }: { hostFiles: HostFiles; initProgram?: string },
-  { shmBytes = DEFAULT_SHM_BYTES, security, hostNamespaces }: OciOptions,
+  { shmBytes = DEFAULT_SHM_BYTES, security, hostNamespaces, mounts }: OciOptions,
 ): SpecMount[] {
   const sysAccess = security?.isPrivileged ? "rw" : "ro";
   const noExec = ["nosuid", "noexec", "nodev"];
@@ -263,10 +263,14 @@ function containerMounts(
   // In a user namespace they cannot be cleared, so a mount without them would fail.
   const bind = (destination: string, source: string) =>
     mount(destination, "bind", ["bind", "rprivate", ...noExec], source);
+  // Clients of Docker's socket, such as nginx-proxy, find their own container by looking for `containers/ID` in
+  // their mount table. The kernel shows any text as the source of a devpts.
+  const dockerId = mounts?.find(({ type }) => type === "docker-socket")?.dockerId;
+  const terminalOptions = ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"];
   return [
     mount("/proc", "proc", noExec),
     mount("/dev", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),
-    mount("/dev/pts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]),
+    mount("/dev/pts", "devpts", terminalOptions, dockerId && `containers/${dockerId}/pts`),
     hostNamespaces?.includes("ipc")
       ? bind("/dev/shm", "/dev/shm")
       : mount("/dev/shm", "tmpfs", [...noExec, "mode=1777", `size=${Math.ceil(shmBytes / 1024)}k`], "shm"),

@@ -3,6 +3,7 @@ import { ANN } from "../../agent/proxy/testing/users.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/scheduling/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
+import { copiedVariables } from "../../agent/spec/routing_variables.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -107,6 +108,32 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     await cli("up");
     assert.match((await cli("rollback shop", { token })).all, /Docker socket does not list web/);
     assert.equal(listed(), undefined);
+  });
+
+  await t.step("a scoped token cannot change how nginx-proxy routes, nor a reader see it", async () => {
+    const routing = { VIRTUAL_HOST: "marker.test", NETWORK_ACCESS: "internal" };
+    const shown = () => listed() && copiedVariables(release().service!);
+    const reader = (await cli("token create reader --role read")).out.trim();
+    await write({}, { environment: routing });
+    await cli("up");
+    await write({}, { environment: { ...routing, COLOR: "red" } });
+    await cli("up", { token });
+    assert.deepEqual(shown(), routing);
+    for (const line of ["apps --json", "list --json", "inspect shop/web --json", "history shop --json"]) {
+      assert.doesNotMatch((await cli(line, { token: reader })).all, /marker\.test/, line);
+    }
+    for (const environment of [{ ...routing, VIRTUAL_HOST: "bank.test" }, { VIRTUAL_HOST: "marker.test" }]) {
+      await write({}, { environment });
+      assert.match((await cli("up", { token })).all, /Docker socket does not list web/);
+      assert.equal(shown(), undefined);
+      await cli("up");
+      assert.deepEqual(shown(), environment);
+      await write({}, { environment: routing });
+      await cli("up");
+    }
+    await cli("rollback shop", { token });
+    assert.equal(shown(), undefined);
+    await write(LABELS);
   });
 
   await t.step("Compose files from the CLI of 0.4.0, which dropped labels, are not listed", async () => {

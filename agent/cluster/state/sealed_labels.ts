@@ -6,6 +6,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { envEntries, type RoutingVariables, routingVariables } from "../../spec/routing_variables.ts";
 import { type SealingKey, type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { MAX_SEALED_LABELS_BYTES } from "./core/limits.ts";
@@ -28,7 +29,8 @@ export interface SealedLabelsOptions {
 /**
  * Encrypts the labels in this node's published state, and decrypts those in the states of all nodes. States
  * travel by gossip, whose key is no proof of membership. They are signed and relayed in their sealed form, so
- * whoever needs the labels of a workload calls {@linkcode SealedLabels.open}.
+ * whoever needs the labels of a workload calls {@linkcode SealedLabels.open}. The routing variables of a
+ * standalone workload are sealed with its labels.
  */
 export class SealedLabels {
   /** Called when this node's workloads must be sealed and published again. */
@@ -43,6 +45,8 @@ export class SealedLabels {
   /** Each encryption gives other bytes, which would count as a change of the workload without this cache. */
   #sealed = new WeakMap<VmSpawnRequest, Uint8Array<ArrayBuffer>>();
   readonly #opened = new WeakMap<WorkloadState, WorkloadState>();
+  /** Kept apart from the opened states, because API clients with the role `read` see those. */
+  readonly #variables = new WeakMap<WorkloadState, RoutingVariables>();
 
   constructor(options: SealedLabelsOptions) {
     this.#options = options;
@@ -64,10 +68,11 @@ export class SealedLabels {
 
   /** Returns the state of a local workload with its labels sealed. `request` is the workload's stored request. */
   seal(state: WorkloadState, request: VmSpawnRequest): WorkloadState {
-    if (!this.#isSealing || Object.keys(request.labels).length === 0) return state;
+    const env = request.isListed && !request.replica ? envEntries(routingVariables(request.env)) : [];
+    if (!this.#isSealing || Object.keys(request.labels).length + env.length === 0) return state;
     let sealedLabels = this.#sealed.get(request);
     if (sealedLabels === undefined) {
-      const content = toBinary(VmSpawnRequestSchema, fittingLabels(request));
+      const content = toBinary(VmSpawnRequestSchema, fittingLabels({ ...request, env }));
       sealedLabels = new Uint8Array(sealMessage(content, { keys: this.#options.keys, context: CONTEXT }));
       this.#sealed.set(request, sealedLabels);
     }
@@ -82,12 +87,18 @@ export class SealedLabels {
     const known = this.#opened.get(state);
     if (known !== undefined) return known;
     const content = this.#decrypt(state);
-    const { labels = {}, isListed = false } = content ?? {};
+    const { labels = {}, env = [], isListed = false } = content ?? {};
     const sourceRequest = { ...state.sourceRequest, labels, isListed };
     const opened = { ...state, sourceRequest, sealedLabels: new Uint8Array() };
+    this.#variables.set(opened, routingVariables(env));
     // A missing key may still arrive.
     if (content !== undefined) this.#opened.set(state, opened);
     return opened;
+  }
+
+  /** Returns the routing variables of a standalone workload, whose state {@linkcode open} has returned. */
+  variablesOf(opened: WorkloadState): RoutingVariables {
+    return this.#variables.get(opened) ?? {};
   }
 
   /** Returns undefined if this node lacks the key, and no labels if they are damaged. */
@@ -109,10 +120,10 @@ export class SealedLabels {
 
 /**
  * Returns a request with only the labels that fit into {@linkcode MAX_SEALED_LABELS_BYTES}. Prefers short
- * labels, as policies usually match those. The result is listed only if it has all labels.
+ * labels, as policies usually match those. The result is listed only if it has all labels and all of `env`.
  */
-function fittingLabels({ labels, isListed }: VmSpawnRequest): VmSpawnRequest {
-  const sizeOf = (label: [string, string]) => new TextEncoder().encode(label.join("")).length;
+function fittingLabels({ labels, env, isListed }: VmSpawnRequest): VmSpawnRequest {
+  const sizeOf = (label: readonly string[]) => new TextEncoder().encode(label.join("")).length;
   const all = Object.entries(labels);
   let freeBytes = MAX_SEALED_LABELS_BYTES - SEALING_OVERHEAD_BYTES;
   const fitting = new Set<[string, string]>();
@@ -120,8 +131,11 @@ function fittingLabels({ labels, isListed }: VmSpawnRequest): VmSpawnRequest {
     freeBytes -= sizeOf(label) + LABEL_OVERHEAD_BYTES;
     if (freeBytes >= 0) fitting.add(label);
   }
+  for (const entry of env) freeBytes -= sizeOf([entry]) + LABEL_OVERHEAD_BYTES;
+  const isComplete = freeBytes >= 0;
   return create(VmSpawnRequestSchema, {
     labels: Object.fromEntries(all.filter((label) => fitting.has(label))),
-    isListed: isListed && fitting.size === all.length,
+    env: isComplete ? env : [],
+    isListed: isListed && isComplete,
   });
 }

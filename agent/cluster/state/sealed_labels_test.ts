@@ -59,6 +59,23 @@ Deno.test("a published state has no readable labels, and members decrypt them", 
   }
 });
 
+Deno.test("routing variables are sealed, and stay out of the state that clients get", () => {
+  const node = new TestNode();
+  const env = ["VIRTUAL_HOST=marker.test", "PASSWORD=marker"];
+  const published = node.publish(spawnRequest({ env, isListed: true }));
+  const opened = node.labels.open(published);
+  for (const state of [published, opened]) {
+    assert.doesNotMatch(new TextDecoder().decode(toBinary(WorkloadStateSchema, state)), /marker/);
+  }
+  assert.deepEqual(node.labels.variablesOf(opened), { VIRTUAL_HOST: "marker.test" });
+  assert.equal(opened.sourceRequest!.isListed, true);
+  const tooLong = [...env, `HSTS=${"x".repeat(MAX_SEALED_LABELS_BYTES)}`];
+  for (const request of [{ env, isListed: false }, { env: tooLong, isListed: true }]) {
+    const state = node.labels.open(node.publish(spawnRequest(request)));
+    assert.deepEqual([state.sourceRequest!.isListed, node.labels.variablesOf(state)], [false, {}]);
+  }
+});
+
 Deno.test("a workload's sealed labels change only with the key", () => {
   const node = new TestNode();
   const request = spawnRequest({ labels: LABELS });

@@ -16,6 +16,7 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
+import { withRoutingVariables } from "../../spec/routing_variables.ts";
 import { contentKeyAfter } from "./changes/content_names.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
@@ -105,14 +106,14 @@ export class Adoption {
     });
     // If the workload publishes ports, updates stop the old replica first, because two workloads cannot publish the same port at
     // the same time.
-    const service = create(ServiceSchema, {
+    const service = withRoutingVariables(create(ServiceSchema, {
       name,
       template,
       declaredBackup: request.backup,
       replicas: 1,
       isListed: request.isListed,
       stopFirst: request.publish.length > 0,
-    });
+    }));
     const action = `update "${name}"`;
     checkApplication({ name, services: [service], contents: [] }, action);
     const key = revisionKey(1, newId());

@@ -11,6 +11,7 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import { Directory } from "../../network/discovery/directory.ts";
+import { withRoutingVariables } from "../../spec/routing_variables.ts";
 import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";
 import { Containers, type ContainersOptions } from "./containers.ts";
 import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
@@ -40,7 +41,7 @@ class Shop {
   changed = (_name: string) => {};
   readonly #containers = new Containers({
     core: { list: () => this.#instances(), availabilityOf: () => this.availability },
-    labels: { open: (state) => state },
+    labels: { open: (state) => state, variablesOf: () => ({}) },
     apps: fake<ContainersOptions["apps"]>({
       names: new Set(["shop"]),
       rollout: () => undefined,
@@ -131,6 +132,58 @@ Deno.test("inspect has private labels and Docker's names, but no variables", asy
   assert.doesNotMatch(text, /hunter2|hypercore\.docker/);
   const { Config, NetworkSettings } = JSON.parse(text);
   assert.deepEqual([Config.Labels.users, Object.keys(NetworkSettings.Networks)], ["hash", ["My.Net"]]);
+});
+
+/** Returns a revision with these variables, as a deployment stores it. */
+function siteWith(env: string[]) {
+  const site = revision("red");
+  const [release] = site.services;
+  release.service!.template!.env = env;
+  release.service = withRoutingVariables(release.service!);
+  return site;
+}
+
+Deno.test("inspect has the variables by which nginx-proxy routes, and no others", async () => {
+  const inspect = async (site: Shop["serving"]) => {
+    const shop = new Shop();
+    shop.deploy(site);
+    const text = await (await shop.api.request("/containers/shop-web-1/json")).text();
+    assert.doesNotMatch(text, /hunter2|hypercore\.docker/);
+    return JSON.parse(text).Config.Env;
+  };
+  const routing = [
+    "VIRTUAL_HOST=a.test",
+    "LETSENCRYPT_HOST=a.test",
+    "NETWORK_ACCESS=internal",
+    "HSTS=max-age=1",
+  ];
+  const secret = [
+    "PASSWORD",
+    "VIRTUAL_HOST_KEY",
+    "ACME_EAB_HMAC_KEY",
+    "ACMESH_DNS_API_CONFIG",
+    "ACME_PRE_HOOK",
+  ]
+    .map((name) => `${name}=hunter2`);
+  assert.deepEqual(await inspect(siteWith(["VIRTUAL_HOST=hunter2", ...secret, ...routing])), routing);
+  assert.deepEqual(await inspect(siteWith(["CERT_NAME=hunter2", "VIRTUAL_HOST="])), []);
+  // Release 0.5.0 lets a scoped token change the variables of a listed service.
+  const changed = siteWith(routing);
+  changed.services[0].service!.template!.env = ["VIRTUAL_HOST=hunter2"];
+  assert.deepEqual(await inspect(changed), routing);
+});
+
+Deno.test("a change of VIRTUAL_HOST is an event at which a proxy reads the container again", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  shop.deploy(siteWith(["VIRTUAL_HOST=a.test"]));
+  shop.watch.current();
+  shop.deploy(siteWith(["VIRTUAL_HOST=b.test"]));
+  await time.tickAsync(POLL_MS);
+  const events = await Array.fromAsync(
+    shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }),
+  );
+  assert.deepEqual(events.map(({ action }) => action), ["start"]);
 });
 
 Deno.test("a service in another service's network names that service's container", async () => {

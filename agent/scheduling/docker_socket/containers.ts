@@ -1,16 +1,16 @@
-import { createHash } from "node:crypto";
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded, isRunning } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
+import { dockerId, replicaDockerId } from "../../spec/docker_id.ts";
 import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { replicaName } from "../../spec/replica_name.ts";
+import { copiedVariables, type RoutingVariables } from "../../spec/routing_variables.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
 
@@ -29,6 +29,7 @@ interface Description {
   /** Id of the workload that the revision has assigned to this replica number. */
   workloadId: string;
   labels: Readonly<Record<string, string>>;
+  variables: RoutingVariables;
   /** Docker's name of each private network, by the network's name in the cluster. */
   networks: Readonly<Record<string, string>>;
   /** The fields of the spawn request that the emulated Docker socket may reveal. */
@@ -62,7 +63,7 @@ export interface Container extends Description {
 
 export interface ContainersOptions {
   core: Pick<ClusterCore, "list" | "availabilityOf">;
-  labels: Pick<SealedLabels, "open">;
+  labels: Pick<SealedLabels, "open" | "variablesOf">;
   apps: Pick<AppStore, "names" | "record" | "rollout" | "revision" | "desiredReleases" | "watch">;
   discovery: Pick<PrivateNetworks, "directory">;
 }
@@ -100,7 +101,8 @@ export class Containers {
     const standalone = instances
       .filter(({ workload }) => !workload.sourceRequest!.replica && !owners.has(ownerOf(workload)))
       .map(({ workload }) => labels.open(workload))
-      .filter(({ sourceRequest }) => sourceRequest!.isListed).map(describeStandalone);
+      .filter(({ sourceRequest }) => sourceRequest!.isListed)
+      .map((workload) => describeStandalone(workload, labels.variablesOf(workload)));
     const awaited = new Set(
       directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []),
     );
@@ -169,7 +171,7 @@ function describeService(application: string, release: ServiceRelease): Descript
   const shown = Object.entries(labels).filter(([name]) => !name.startsWith(DOCKER_NAMES.prefix));
   const joined = joinedService(template!);
   return replicas.map(({ id, slot }) => ({
-    ...describe(template!, slotId({ application, service, slot })),
+    ...describe(template!, replicaDockerId({ application, service, slot })),
     exposedPorts: [...Object.values(template!.ports), ...exposed],
     name: containerName ?? `${application}-${serviceKey}-${slot}`,
     networks: Object.fromEntries(
@@ -179,7 +181,8 @@ function describeService(application: string, release: ServiceRelease): Descript
     owner: `${application}/${service}`,
     slot,
     workloadId: id,
-    joinedId: joined && dockerId(slotId({ application, service: joined, slot: 1 })),
+    joinedId: joined && replicaDockerId({ application, service: joined, slot: 1 }),
+    variables: copiedVariables(release.service!),
     hostname: release.hostnames[id] ?? template!.hostname,
     labels: {
       ...Object.fromEntries(shown),
@@ -191,10 +194,10 @@ function describeService(application: string, release: ServiceRelease): Descript
   }));
 }
 
-function describeStandalone(workload: WorkloadState): Description {
+function describeStandalone(workload: WorkloadState, variables: RoutingVariables): Description {
   const request = workload.sourceRequest!;
   return {
-    ...describe(request, workload.id),
+    ...describe(request, dockerId(workload.id)),
     name: request.name || workload.id,
     logName: workload.id,
     owner: ownerOf(workload),
@@ -202,22 +205,18 @@ function describeStandalone(workload: WorkloadState): Description {
     workloadId: workload.id,
     hostname: request.hostname || request.name || workload.id,
     labels: request.labels,
+    variables,
     networks: Object.fromEntries(request.networks.map((name) => [name, name])),
   };
 }
 
-function describe(request: VmSpawnRequest, key: string) {
+function describe(request: VmSpawnRequest, id: string) {
   const { imageRef, imageDigest, tty, networkMode, publish, ports } = request;
   return {
-    id: dockerId(key),
+    id,
     request: { imageRef, imageDigest, tty, networkMode, publish },
     exposedPorts: Object.values(ports),
   };
-}
-
-/** Derives an id in Docker's format from a stable name. */
-export function dockerId(name: string): string {
-  return createHash("sha256").update(name).digest("hex");
 }
 
 function ownerOf({ id, sourceRequest }: WorkloadState): string {

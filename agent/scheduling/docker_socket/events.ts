@@ -87,7 +87,7 @@ function actionsOf(before: Container | undefined, after: Container | undefined):
     if (wasRunning) actions.push("die", "stop");
     return after === undefined ? [...actions, "destroy"] : actions;
   }
-  // Emit "start" also if a running container's labels or address have changed. That cannot happen in Docker,
+  // Emit "start" also if a running container's labels, variables or address have changed. That cannot happen in Docker,
   // so proxies such as Traefik reread them only at a "start" event.
   if (!wasRunning || !isDeepStrictEqual(routingOf(before), routingOf(after))) actions.push("start");
   else if (after.workload?.startedAtMs && after.workload.startedAtMs !== before.workload?.startedAtMs) {
@@ -99,8 +99,8 @@ function actionsOf(before: Container | undefined, after: Container | undefined):
   return actions;
 }
 
-function routingOf({ name, labels, networks, address, exposedPorts, request }: Container) {
-  return [name, labels, networks, address, exposedPorts, request.publish];
+function routingOf({ name, labels, variables, networks, address, exposedPorts, request }: Container) {
+  return [name, labels, variables, networks, address, exposedPorts, request.publish];
 }
 
 /** Returns an object of `GET /events`. The fields in lower case are for clients of old API versions. */

@@ -1,6 +1,7 @@
 import { RE2JS } from "re2js";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { type Container, dockerId } from "./containers.ts";
+import { dockerId } from "../../spec/docker_id.ts";
+import type { Container } from "./containers.ts";
 import type { ContainerEvent } from "./events.ts";
 
 /** Maximum length of the parameter `filters`, in characters. */

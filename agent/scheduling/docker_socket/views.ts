@@ -1,10 +1,12 @@
 /**
- * Converts containers to the JSON objects of the Docker Engine API, version 1.44. Commands, environment
- * variables and mounts are never shown, because they may contain secrets.
+ * Converts containers to the JSON objects of the Docker Engine API, version 1.44. Commands, mounts and all
+ * environment variables but the routing variables are never shown, because they may contain secrets.
  */
 
 import type { WorkloadStats } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
-import { type Container, dockerId } from "./containers.ts";
+import { dockerId } from "../../spec/docker_id.ts";
+import { envEntries } from "../../spec/routing_variables.ts";
+import type { Container } from "./containers.ts";
 
 /** Docker's value for a time that is not set. */
 const NEVER = "0001-01-01T00:00:00Z";
@@ -71,7 +73,7 @@ export function detailsOf(container: Container) {
       Image: request.imageRef,
       Labels: labels,
       Tty: request.tty,
-      Env: [],
+      Env: envEntries(container.variables),
       Cmd: [HIDDEN_COMMAND],
       ExposedPorts: Object.fromEntries(Array.from(ports.keys(), (port) => [port, {}])),
     },

@@ -30,7 +30,7 @@ services:
   web:
     image: web:1
     command: [sh, -c, "(while sleep 1; do echo tick ${color}; done) & exec /bin/start"]
-    environment: [PASSWORD=hunter2]
+    environment: [PASSWORD=hunter2, VIRTUAL_HOST=shop.test]
     labels: {color: ${color}}
     networks: [front, default]
     deploy: {replicas: 2}
@@ -86,13 +86,23 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     assert.match((await run("docker ps -f volume=x")).err, /"volume" is not supported/);
   });
 
-  await step(test, "inspect has a usable address, and neither variables nor commands", async () => {
+  await step(test, "inspect has a usable address, but no secret variables or commands", async () => {
     assert.doesNotMatch(await sh("docker inspect shop-web-1"), /hunter2|PASSWORD|tick/);
     const address = "docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}'";
     assert.equal(await sh(`curl -s $(${address} shop-web-2):8080`), "shop");
     assert.equal(await sh(`${address} database`), "");
     assert.equal(await sh("docker inspect -f '{{.Name}}' $(hostname)"), "/tools-client-1");
     assert.match(await sh("docker version; docker info; docker network ls"), /Hypercore[^]*shop_default/);
+  });
+
+  await step(test, "a client finds its own container and the sites as nginx-proxy does", async () => {
+    const ownId = "$(grep -o 'containers/[0-9a-f]*' /proc/self/mountinfo | grep -oE '[0-9a-f]{64}')";
+    for (const service of ["client", "other"]) {
+      const script = `docker inspect -f '{{.Name}}' ${ownId}`;
+      const { out } = await agent.cli(["exec", `tools/${service}`, "--", "sh", "-c", script]);
+      assert.equal(out.trim(), `/tools-${service}-1`);
+    }
+    assert.equal(await sh("docker inspect -f '{{.Config.Env}}' shop-web-1"), "[VIRTUAL_HOST=shop.test]");
   });
 
   await step(test, "logs and stats come from every node", async () => {

@@ -10,6 +10,7 @@ import type {
 import { MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { parseBackup } from "../../../spec/backup_plan.ts";
 import { checkCopies } from "../../../spec/mounts.ts";
+import { withRoutingVariables } from "../../../spec/routing_variables.ts";
 import { AppCopies } from "../app_copies.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import { checkProject, projectWithOrphans } from "../app_projects.ts";
@@ -79,7 +80,8 @@ export class Deployer {
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
-    const services = checkApplication(application, action).map((service) => ({
+    const declared = { ...application, services: application.services.map(withRoutingVariables) };
+    const services = checkApplication(declared, action).map((service) => ({
       ...withTakenImage(service, options.takeOver),
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,

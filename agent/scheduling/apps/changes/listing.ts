@@ -6,6 +6,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allLabels, reliesOnLabels } from "../../../spec/labels.ts";
+import { copiedVariables } from "../../../spec/routing_variables.ts";
 import type { AppStore } from "../app_store.ts";
 
 /** Maximum number of applications that a warning names. */
@@ -14,7 +15,7 @@ const MAX_NAMED = 20;
 /**
  * Decides which services the emulated Docker socket lists (`isListed`) after a change by a token that is
  * restricted to some applications. A service stays listed only if it was listed in `before`, and its labels
- * are unchanged.
+ * are unchanged. The labels include a copy of its routing variables.
  */
 export function listedAsBefore(services: readonly Service[], before: readonly Service[]): Service[] {
   return services.map((service) => ({
@@ -48,11 +49,12 @@ export function listingWarnings(
   const unlisted = changed.filter(({ isListed }) => !isListed);
   const warnings: string[] = [];
   // A token with a scope must not learn whether another application has the socket.
-  if (unlisted.length > 0 && (isScoped ? unlisted.some(reliesOnLabels) : hasSocket())) {
+  if (unlisted.length > 0 && (isScoped ? unlisted.some(reliesOnSocket) : hasSocket())) {
     const others = isScoped ? "" : ", or that version 0.4.0 has deployed";
     warnings.push(
       `The Docker socket does not list ${unlisted.map(({ name }) => name).join(", ")}, so a proxy such as ` +
-        `Traefik does not route there. It leaves out services that a scoped token has created or relabeled${others}. ` +
+        "Traefik does not route there. It leaves out services that a scoped token has created or relabeled, " +
+        `or whose variables for nginx-proxy such a token has changed${others}. ` +
         'To list them, run "hypercore up" with a token without a scope.',
     );
   }
@@ -73,4 +75,8 @@ export function listingWarnings(
 
 function mountsSocket({ template }: Service): boolean {
   return template!.mounts.some(({ type }) => type === "docker-socket");
+}
+
+function reliesOnSocket(service: Service): boolean {
+  return reliesOnLabels(service) || Object.keys(copiedVariables(service)).length > 0;
 }
