@@ -25,6 +25,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/probe/listening_sockets.ts",
     "runtime/network/probe/machine_ports.ts",
     "runtime/host_leftovers.ts",
+    "runtime/host_packages.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",
     "runtime/volumes/generated_names.ts",

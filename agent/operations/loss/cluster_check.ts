@@ -9,6 +9,7 @@ import {
 import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
 import { type DiskLevel, diskLevelOf, RESOURCES } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { removablePackages } from "../../../runtime/host_packages.ts";
 import { AbortScope, nextTurn, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
@@ -656,6 +657,9 @@ export async function probeNode(
 ): Promise<NodeProbe> {
   const { config, diskReserve, images, manager } = options;
   const nowMs = BigInt(Date.now());
+  const removable = removablePackages({ dataDir: options.dataDir }).catch(
+    fallBack<string[]>(options, "packages", []),
+  );
   const [disk, stored, refusal, restic, copyRefusal, closed, tunnelPaths, trialFailure] = await Promise.all([
     fullestDisk(options),
     imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
@@ -677,6 +681,7 @@ export async function probeNode(
     diskReserve,
     needsNoMajority: config.quorum === "any",
     ...restic,
+    removablePackages: await removable,
     trialFailure,
     freeMemoryMib: Math.floor(manager.room().memoryBytes / 2 ** 20),
     usedMemoryMib: manager.usedMemoryMib(),

@@ -1,0 +1,12 @@
+import assert from "node:assert/strict";
+import { problemsOf } from "./findings.ts";
+import { Scene } from "./testing.ts";
+
+Deno.test("check names the agent's packages that apt can remove, and the command", () => {
+  const scene = new Scene(3);
+  scene.set(["n2"], { probe: { removablePackages: ["containerd", "runc"] } });
+  const problems = problemsOf(scene);
+  assert.deepEqual(problems.map(({ status, subject }) => [status, subject]), [["warning", "n2"]]);
+  assert.match(problems[0].text, /^its agent needs containerd, runc, which apt can remove/);
+  assert.equal(problems[0].remedy, 'run "apt-mark manual containerd runc" as root on n2');
+});
