@@ -73,6 +73,6 @@ export const DOCKER_NAMES = {
   network: "hypercore.docker.network.",
   /** The TCP ports in the service's `expose`, separated by commas. */
   expose: "hypercore.docker.expose",
-  /** Followed by the name of a routing variable; see routing_variables.ts. */
+  /** Followed by the name of a routing variable; see docker/routing_variables.ts. */
   variable: "hypercore.docker.variable.",
 } as const;

@@ -20,7 +20,7 @@ import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { requestedMemoryMib, reservedBytes, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";
-import { replicaDockerId } from "./docker_id.ts";
+import { replicaDockerId } from "./docker/docker_id.ts";
 import { checkCopies, checkDockerSocket, checkFileTarget, parseMounts } from "./mounts.ts";
 import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
 import {

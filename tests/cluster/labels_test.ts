@@ -3,7 +3,7 @@ import { ANN } from "../../agent/proxy/testing/users.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/scheduling/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
-import { copiedVariables } from "../../agent/spec/routing_variables.ts";
+import { copiedVariables } from "../../agent/spec/docker/routing_variables.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -119,7 +119,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     await write({}, { environment: { ...routing, COLOR: "red" } });
     await cli("up", { token });
     assert.deepEqual(shown(), routing);
-    for (const line of ["apps --json", "list --json", "inspect shop/web --json", "history shop --json"]) {
+    for (const line of ["apps --json", "list --json", "inspect shop/web --json", "apps shop --json"]) {
       assert.doesNotMatch((await cli(line, { token: reader })).all, /marker\.test/, line);
     }
     for (const environment of [{ ...routing, VIRTUAL_HOST: "bank.test" }, { VIRTUAL_HOST: "marker.test" }]) {

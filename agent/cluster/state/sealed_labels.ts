@@ -6,7 +6,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { envEntries, type RoutingVariables, routingVariables } from "../../spec/routing_variables.ts";
+import { envEntries, type RoutingVariables, routingVariables } from "../../spec/docker/routing_variables.ts";
 import { type SealingKey, type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { MAX_SEALED_LABELS_BYTES } from "./core/limits.ts";

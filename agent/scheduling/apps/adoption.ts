@@ -16,7 +16,7 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
-import { withRoutingVariables } from "../../spec/routing_variables.ts";
+import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
 import { contentKeyAfter } from "./changes/content_names.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";

@@ -5,7 +5,7 @@ import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { LogEvent } from "../logs/types.ts";
-import { dockerId } from "../../spec/docker_id.ts";
+import { dockerId } from "../../spec/docker/docker_id.ts";
 import type { Container } from "./containers.ts";
 import { type ContainerWatch, eventMessage } from "./events.ts";
 import { containerFilters, EVENT_FILTERS, NETWORK_FILTERS, parseFilters } from "./filters.ts";

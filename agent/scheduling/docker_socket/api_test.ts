@@ -11,7 +11,7 @@ import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import { Directory } from "../../network/discovery/directory.ts";
-import { withRoutingVariables } from "../../spec/routing_variables.ts";
+import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
 import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";
 import { Containers, type ContainersOptions } from "./containers.ts";
 import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
@@ -179,7 +179,7 @@ Deno.test("a change of VIRTUAL_HOST is an event at which a proxy reads the conta
   shop.deploy(siteWith(["VIRTUAL_HOST=a.test"]));
   shop.watch.current();
   shop.deploy(siteWith(["VIRTUAL_HOST=b.test"]));
-  await time.tickAsync(POLL_MS);
+  await time.tick(POLL_MS);
   const events = await Array.fromAsync(
     shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }),
   );

@@ -6,11 +6,11 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
-import { dockerId, replicaDockerId } from "../../spec/docker_id.ts";
+import { dockerId, replicaDockerId } from "../../spec/docker/docker_id.ts";
 import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { replicaName } from "../../spec/replica_name.ts";
-import { copiedVariables, type RoutingVariables } from "../../spec/routing_variables.ts";
+import { copiedVariables, type RoutingVariables } from "../../spec/docker/routing_variables.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
 

@@ -1,6 +1,6 @@
 import { RE2JS } from "re2js";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { dockerId } from "../../spec/docker_id.ts";
+import { dockerId } from "../../spec/docker/docker_id.ts";
 import type { Container } from "./containers.ts";
 import type { ContainerEvent } from "./events.ts";
 

@@ -4,8 +4,8 @@
  */
 
 import type { WorkloadStats } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
-import { dockerId } from "../../spec/docker_id.ts";
-import { envEntries } from "../../spec/routing_variables.ts";
+import { dockerId } from "../../spec/docker/docker_id.ts";
+import { envEntries } from "../../spec/docker/routing_variables.ts";
 import type { Container } from "./containers.ts";
 
 /** Docker's value for a time that is not set. */

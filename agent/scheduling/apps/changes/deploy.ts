@@ -10,7 +10,7 @@ import type {
 import { MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { parseBackup } from "../../../spec/backup_plan.ts";
 import { checkCopies } from "../../../spec/mounts.ts";
-import { withRoutingVariables } from "../../../spec/routing_variables.ts";
+import { withRoutingVariables } from "../../../spec/docker/routing_variables.ts";
 import { AppCopies } from "../app_copies.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import { checkProject, projectWithOrphans } from "../app_projects.ts";

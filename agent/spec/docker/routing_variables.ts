@@ -9,8 +9,8 @@
  * @module
  */
 
-import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { DOCKER_NAMES } from "./labels.ts";
+import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { DOCKER_NAMES } from "../labels.ts";
 
 /** Values of routing variables, by name. */
 export type RoutingVariables = Readonly<Record<string, string>>;

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { slotId } from "../../runtime/volumes/generated_names.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 
 /** Derives an id in Docker's format from a stable name. */
 export function dockerId(name: string): string {
