@@ -126,6 +126,38 @@ Deno.test("restic is ended at once if the target is full, and after some retries
   assert.match(resticFailure(reset("a", 2), S3).message, /": connection reset$/);
 });
 
+Deno.test("an error that restic prints as JSON reads like its plain form", () => {
+  const target = { ...S3, credentials: { ...S3.credentials, AWS_SECRET_ACCESS_KEY: 'a"b' } };
+  const cases = [
+    [
+      "not-found",
+      "Fatal: unable to open config file: no such file\nIs there a repository at this place?\ns3:x",
+    ],
+    ["conflict", "repository is already locked by PID 7\nlock was created a minute ago"],
+    ["unavailable", 'Fatal: the server rejects a"b'],
+  ];
+  for (const [code, message] of cases) {
+    const json = JSON.stringify({ message_type: "exit_error", code: 1, message });
+    const error = resticFailure(`${json}\n`, target);
+    assert.deepEqual([error.code, error.message], [code, resticFailure(message, target).message]);
+  }
+});
+
+Deno.test("restic is ended at once if the bucket is missing or the S3 key is wrong", () => {
+  const cases = [
+    ["not-found", "The specified bucket does not exist"],
+    ["unavailable", "The AWS Access Key Id you provided does not exist in our records."],
+    ["unavailable", "The request signature we calculated does not match the signature you provided."],
+  ];
+  for (const [code, reason] of cases) {
+    const retried = `Stat(<config/>) returned error, retrying after 1.2s: Stat: ${reason}\n`;
+    assert(shouldStopRetrying(retried), reason);
+    const fatal =
+      `Fatal: unable to open config file: Stat: ${reason}\nIs there a repository at this place?\n`;
+    for (const stderr of [retried, fatal]) assert.equal(resticFailure(stderr, S3).code, code, stderr);
+  }
+});
+
 Deno.test("a cluster writes only under its own mark, or one that it has succeeded", () => {
   const mark = (generation: number, owner: string) => ({ id: owner, tags: markTags({ generation, owner }) });
   const newest = newestMark([mark(10, "b"), mark(9, "z"), mark(10, "a")]);

@@ -18,6 +18,7 @@ import {
   FRUGAL_ENV,
   KILLED,
   makeDataDirectory,
+  plainErrors,
   type ResticNode,
 } from "../../storage/backups/restic.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
@@ -76,6 +77,10 @@ const FULL =
   /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
 const MISSING = /does not exist|no such file|not found|\(404\)/i;
 const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
+/** Matches the S3 error for a bucket that does not exist. `restic init` creates the bucket. */
+const NO_BUCKET = /NoSuchBucket|bucket (does not exist|not found)/i;
+/** Matches the S3 errors for an unknown key id and for a wrong secret key. */
+const WRONG_S3_KEY = /access key id you provided does not exist|signature we calculated does not match/i;
 const MAX_REASON_LENGTH = 300;
 
 export interface TargetRepositoryOptions extends ResticNode {
@@ -526,9 +531,10 @@ export async function claimTarget(
  */
 export function resticFailure(stderr: string, target: Target): RuntimeError {
   const { url } = target;
-  const lines = withoutCredentials(stderr, target).split(/[\r\n]+/).map((line) => line.trim()).filter(
-    Boolean,
-  );
+  const lines = withoutCredentials(plainErrors(stderr), target).split(/[\r\n]+/).map((line) => line.trim())
+    .filter(
+      Boolean,
+    );
   const fail = (code: RuntimeError["code"], reason: string) =>
     targetError(code, { url, reason: reason.slice(0, MAX_REASON_LENGTH) });
   if (/wrong password or no key found/.test(stderr)) return fail("invalid", "the recovery key is wrong");
@@ -548,11 +554,10 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
     lines.find((each) => each.startsWith("Fatal: ")) ?? lines.findLast((each) => RETRY.test(each)) ??
     lines.at(0);
   const reason = line?.replace(/^(subprocess ssh|Fatal): /, "").replace(RETRY, "");
-  const code = /Is there a repository at/.test(stderr) && MISSING.test(line ?? "")
-    ? "not-found"
-    : "unavailable";
-  if (code === "not-found") return fail(code, `it has no repository (${reason})`);
-  return fail(code, reason ?? "restic exited without an error message");
+  if (reason === undefined) return fail("unavailable", "restic exited without an error message");
+  const lacksConfig = /Is there a repository at/.test(stderr) && MISSING.test(reason);
+  const isMissing = NO_BUCKET.test(reason) || (lacksConfig && !WRONG_S3_KEY.test(reason));
+  return isMissing ? fail("not-found", `it has no repository (${reason})`) : fail("unavailable", reason);
 }
 
 /** Returns whether the error output of a running restic process shows that further retries cannot succeed. */
@@ -563,7 +568,8 @@ export function shouldStopRetrying(stderr: string): boolean {
     const request = RETRY.exec(line)?.[1];
     if (request === undefined) continue;
     retries.set(request, (retries.get(request) ?? 0) + 1);
-    if (FULL.test(line) || retries.get(request)! > MAX_TARGET_RETRIES) return true;
+    const isPermanent = [FULL, NO_BUCKET, WRONG_S3_KEY].some((error) => error.test(line));
+    if (isPermanent || retries.get(request)! > MAX_TARGET_RETRIES) return true;
   }
   return false;
 }
