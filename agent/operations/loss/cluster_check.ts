@@ -37,6 +37,7 @@ import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import type { Images } from "../../storage/images/images.ts";
+import { spareCandidates } from "../../storage/images/spare_candidates.ts";
 import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterPolicies } from "../../scheduling/placement/cluster_policies.ts";
@@ -487,11 +488,8 @@ export class ClusterCheck {
     },
   ): Promise<void> {
     const { nodeId, network } = this.#options;
-    const kept = workloads.filter(({ hasLoadedImage, isProtected, state, request }) =>
-      hasLoadedImage || isProtected || state.mirrored || mountedImages(request).length > 0
-    );
     const imageDigests = [
-      ...new Set(kept.flatMap(({ request }) => imagesOf(request)).map(({ imageDigest }) => imageDigest)),
+      ...new Set(workloads.flatMap(({ request }) => imagesOf(request)).map(({ imageDigest }) => imageDigest)),
     ];
     const paths = [
       ...new Set(
@@ -828,5 +826,13 @@ function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): N
   });
   const mirrors = workloads.flatMap(({ volumes }) => volumes)
     .flatMap(({ register }) => liveMirrors(snapshot, register)).map(({ nodeId }) => nodeId);
-  return Array.from(new Set([...ids, ...mirrors]), (id) => snapshot.nodes.get(id)!);
+  const candidatesOf = spareCandidates([...snapshot.nodes.values()]);
+  const live = snapshot.workloads.filter(({ nodeId = "" }) => snapshot.nodes.get(nodeId)?.life === "live");
+  const users = Map.groupBy(live, ({ request }) => request.imageDigest);
+  // An image has one spare, unless a second node runs the image.
+  const spares = workloads.flatMap(({ request: { imageDigest: digest }, nodeId = "" }) => {
+    const other = users.get(digest)?.find((each) => each.nodeId !== nodeId)?.nodeId;
+    return [...other === undefined ? [] : [other], ...candidatesOf({ digest, nodeId })];
+  });
+  return Array.from(new Set([...ids, ...mirrors, ...spares]), (id) => snapshot.nodes.get(id)!);
 }

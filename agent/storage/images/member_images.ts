@@ -3,7 +3,9 @@ import {
   type FindOptions,
   type ImageMembers,
   type MemberBlobs,
+  parseReference,
   type ReadOptions,
+  repositoryOf,
   StallGuard,
 } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -13,7 +15,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { Fetchers } from "./blob_service.ts";
 import type { ImageRecords } from "./image_records.ts";
-import { usesImage } from "../../spec/mounted_images.ts";
+import { type ImageVersion, usesImage } from "../../spec/mounted_images.ts";
 
 /**
  * Maximum number of members to query for an image, in each of two groups: the members that rank highest by rendezvous hashing, and
@@ -106,6 +108,19 @@ export class MemberImages implements ImageMembers {
   }
 
   /**
+   * Returns whether a node has this version of an image in the image's repository. A node that does not respond
+   * counts as lacking the image. Throws only if the signal aborts.
+   */
+  async isOn(nodeId: string, { imageRef, imageDigest }: ImageVersion, signal: AbortSignal): Promise<boolean> {
+    const repository = repositoryOf(parseReference(imageRef));
+    const range = { offset: 0, endBytes: 1, repository, signal };
+    const start = await Array.fromAsync(
+      this.#read([nodeId], { digest: imageDigest, failed: new Set() }, range),
+    );
+    return start.length > 0;
+  }
+
+  /**
    * Returns the ids of the nodes to ask for an image: those in `first`, and then those in `further`. `first`
    * begins with the nodes that coordinate the pulls of this image, in order of priority.
    */
@@ -142,7 +157,7 @@ export class MemberImages implements ImageMembers {
    * not having the blob.
    */
   async *#read(
-    nodes: AsyncIterable<string>,
+    nodes: Iterable<string> | AsyncIterable<string>,
     { digest, failed }: { digest: string; failed: Set<string> },
     { offset, endBytes, repository, signal }: ReadOptions,
   ): AsyncIterable<Uint8Array> {

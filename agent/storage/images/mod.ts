@@ -86,12 +86,14 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
   if (images.blobs !== undefined) {
     const fetchers = new Fetchers();
     peerApis.push(peerApi(BlobService, { methods: blobService({ blobs: images.blobs, fetchers, network }) }));
-    images.joinMembers?.(new MemberImages({ nodeId, core, imageRecords, network, fetchers, log }));
+    const members = new MemberImages({ nodeId, core, imageRecords, network, fetchers, log });
+    images.joinMembers?.(members);
     const spares = new SpareImages({
       nodeId,
       core,
       schedules,
       images,
+      members,
       imageRecords,
       apps: options.apps,
       volumeRecords: options.volumeRecords,

@@ -15,9 +15,13 @@ import { copiesOf } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
+import type { MemberImages } from "./member_images.ts";
+import { spareCandidates } from "./spare_candidates.ts";
+import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
-/** Number of nodes that keep a spare copy of an image, so that it stays available if a node fails. */
+/** Number of nodes that keep an image that no registry has, or that belongs to an application with mirrored volumes. */
 export const IMAGE_HOLDERS = 3;
 /**
  * How often a node checks which container images it must keep ready for a failover of other nodes' workloads,
@@ -29,6 +33,11 @@ export const SPARE_INTERVAL_MS = 3_000;
  * Also the maximum backoff after failed downloads.
  */
 export const SPARE_AGAIN_MS = 300_000;
+/**
+ * How long each candidate for the spare of an image has for the download before the next candidate tries, in
+ * milliseconds.
+ */
+export const SPARE_TURN_MS = 60_000;
 
 export interface SpareImagesOptions {
   nodeId: string;
@@ -40,6 +49,7 @@ export interface SpareImagesOptions {
    */
   apps: { hasCopies(application: string): boolean };
   images: Pick<Images, "ensure">;
+  members: Pick<MemberImages, "isOn">;
   imageRecords: Pick<ImageRecords, "get" | "list">;
   volumeRecords: Pick<VolumeRecords, "registers">;
   /** Returns the signatures that this node's policy requires of an image. */
@@ -58,20 +68,25 @@ interface Needed {
   nodeId: string;
   /** Whether this node may start the image after a failover, and therefore needs its signatures too. */
   startsHere?: boolean;
+  /**
+   * Ids of the nodes that try in turn to keep the image, if one spare is enough. Absent if this node keeps the
+   * image in any case.
+   */
+  candidates?: readonly string[];
 }
 
 /**
  * Keeps spare copies of images, so that workloads and schedules can start after the node with their image has
- * failed. This applies to images that were loaded from archives, which no registry has. It also applies to
- * the images of applications with mirrored volumes, whose registry may be unavailable during a failover.
+ * failed. A registry is no substitute, because it may be unavailable or may have deleted the digest.
+ *
+ * - Every image that can fail over has one spare, unless a second node runs the image anyway.
+ * - {@linkcode IMAGE_HOLDERS} nodes keep an image that was loaded from an archive, and the images of applications
+ *   with mirrored volumes. If such an application's image requires a signature, all nodes keep the image, because
+ *   signatures come only from the registry.
+ * - A node with a copy of a mirrored volume keeps the images of that volume's workloads.
  *
  * The live nodes that rank highest for an image by rendezvous hashing download it. Every other node asks them
  * when it looks for that image.
- *
- * An image that requires a signature is kept by all nodes, because signatures come only from the registry.
- *
- * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a
- * failover needs no registry.
  */
 export class SpareImages {
   readonly #options: SpareImagesOptions;
@@ -88,14 +103,20 @@ export class SpareImages {
 
   /** Downloads the images that this node must keep, one at a time. Call it every {@linkcode SPARE_INTERVAL_MS}. Never throws. */
   async fetch(): Promise<void> {
+    const { nodeId, steadyMs, signal, log } = this.#options;
     if (this.#isFetching) return;
     this.#isFetching = true;
     try {
-      const own = new Map([...this.#own(), ...this.#ofMirrors()]);
+      const needed = this.#needed();
+      const own = new Map([...this.#ofMirrors(), ...this.#own(needed), ...this.#singleSpares(needed)]);
       for (const version of this.#kept.keys()) if (!own.has(version)) this.#kept.delete(version);
+      for (const [version, { candidates = [] }] of own) {
+        const turn = Math.max(0, candidates.indexOf(nodeId));
+        if (this.#kept.has(version)) continue;
+        this.#kept.set(version, { dueMs: steadyMs() + turn * SPARE_TURN_MS, failures: 0 });
+      }
       for (const [version, image] of own) await this.#keep(version, image);
     } catch (error) {
-      const { signal, log } = this.#options;
       if (!signal.aborted) {
         log.warn("cannot fetch the images that this node would need for a failover", {
           reason: reasonOf(error),
@@ -106,19 +127,21 @@ export class SpareImages {
     }
   }
 
-  async #keep(version: string, { imageRef, digest, startsHere }: Needed): Promise<void> {
+  async #keep(version: string, image: Needed): Promise<void> {
     const { images, signatureRules, steadyMs, signal, log } = this.#options;
-    const { dueMs = -Infinity, failures = 0 } = this.#kept.get(version) ?? {};
+    const { imageRef, digest, startsHere } = image;
+    const { dueMs, failures } = this.#kept.get(version)!;
     if (steadyMs() < dueMs) return;
     try {
-      await images.ensure(imageRef, {
-        digest,
-        signatures: startsHere ? signatureRules(imageRef) : [],
-        signal,
-      });
+      if (!await this.#isKeptElsewhere(image)) {
+        const signatures = startsHere ? signatureRules(imageRef) : [];
+        await images.ensure(imageRef, { digest, signatures, signal });
+      }
       this.#kept.set(version, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
     } catch (error) {
       signal.throwIfAborted();
+      // A digest never gains a variant for this node's CPU, and nothing fails over to a node that cannot run it.
+      if (hasTag(error, "other-platform")) return void this.#kept.set(version, { dueMs: Infinity, failures });
       const delayMs = backoffMs(failures, { firstMs: SPARE_INTERVAL_MS, maxMs: SPARE_AGAIN_MS });
       this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
       log.warn("cannot fetch an image that this node would need for a failover", {
@@ -127,6 +150,57 @@ export class SpareImages {
         reason: reasonOf(error),
       });
     }
+  }
+
+  /** Returns whether another candidate has the one spare of an image. */
+  async #isKeptElsewhere({ imageRef, digest, candidates = [] }: Needed): Promise<boolean> {
+    const { nodeId, members, signal } = this.#options;
+    const others = candidates.filter((id) => id !== nodeId);
+    const answers = others.map((id) => members.isOn(id, { imageRef, imageDigest: digest }, signal));
+    return (await Promise.all(answers)).includes(true);
+  }
+
+  /**
+   * Returns the images that only one node runs, and for whose spare this node is a candidate. Leaves out the
+   * images in `needed`, which several nodes keep.
+   */
+  #singleSpares(needed: ReadonlyMap<string, Needed>): Map<string, Needed> {
+    const { nodeId: selfId, core } = this.#options;
+    const nodes = core.nodes().filter(({ kind }) => kind === "hypercore");
+    const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
+    const isRespawning = hasRespawner(nodes);
+    const candidatesOf = spareCandidates(nodes.map((node) => ({
+      ...node,
+      tags: { ...node.member?.tags, ...node.header?.tags },
+      conditions: conditionsOf(node),
+    })));
+    // The node of a starting workload may not have the image yet, so the spare would come from the registry.
+    const started = core.list().filter(({ workload }) =>
+      workload.sourceRequest?.imageDigest && workload.status !== "starting" && !hasEnded(workload)
+    );
+    const byImage = Map.groupBy(
+      started,
+      ({ nodeId, workload: { sourceRequest } }) =>
+        `${sourceRequest!.imageRef} ${sourceRequest!.imageDigest} ${architectures.get(nodeId)}`,
+    );
+    const spares = new Map<string, Needed>();
+    for (const users of byImage.values()) {
+      const live = users.filter(({ isLive }) => isLive);
+      if (new Set(live.map(({ nodeId }) => nodeId)).size > 1) continue;
+      // The nodes with the mirrors keep the image of a mirrored workload.
+      if (!users.some(({ workload }) => !workload.mirrored && mayStartElsewhere(workload, isRespawning))) {
+        continue;
+      }
+      const { nodeId, workload } = live.at(0) ?? users[0];
+      const { imageRef, imageDigest: digest } = workload.sourceRequest!;
+      const candidates = candidatesOf({ digest, nodeId });
+      if (!candidates.includes(selfId)) continue;
+      const version = versionName(imageRef, digest);
+      if (needed.has(version)) continue;
+      // The key includes the candidates, so that they take turns again as soon as one of them fails.
+      spares.set(`${candidates} ${version}`, { imageRef, digest, nodeId, startsHere: true, candidates });
+    }
+    return spares;
   }
 
   /** Returns the images of other nodes' workloads that can fail over to this node's copies of their volumes. */
@@ -152,10 +226,9 @@ export class SpareImages {
     return needed;
   }
 
-  /** Returns the images of which this node must keep a spare copy for failovers, by `versionName`. */
-  #own(): Map<string, Needed> {
+  /** Returns the images in `needed` that this node must keep, by `versionName`. */
+  #own(needed: Map<string, Needed>): Map<string, Needed> {
     const { nodeId: selfId, core, signatureRules } = this.#options;
-    const needed = this.#needed();
     if (needed.size === 0) return needed;
     const keepers = spareImageNodes(core.nodes());
     return new Map([...needed].filter(([, image]) => {
@@ -165,14 +238,14 @@ export class SpareImages {
   }
 
   /**
-   * Returns the images that need spare copies, by `versionName`. They belong to workloads and schedules that
+   * Returns the images that {@linkcode IMAGE_HOLDERS} nodes keep, by `versionName`. They belong to workloads and schedules that
    * can start on another node.
    */
   #needed(): Map<string, Needed> {
     const { core, schedules, apps, imageRecords } = this.#options;
     const needed = new Map<string, Needed>();
     const latest = new Set(imageRecords.list().map(({ name, digest }) => versionName(name, digest)));
-    const isRespawning = core.nodes().some(({ member }) => member?.tags[TAG.respawn] !== undefined);
+    const isRespawning = hasRespawner(core.nodes());
     const seen = new Set<string>();
     for (const { nodeId, workload } of core.list()) {
       const request = workload.sourceRequest;
@@ -253,6 +326,11 @@ function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): bool
   const failover = failoverOf(workload, { status: "running", respawns });
   return failover.failsOver || failover.reason === "writes-share" ||
     (failover.reason === "no-mirror" && request.backup !== undefined);
+}
+
+/** Returns whether any node reschedules the standalone workloads of failed nodes. */
+function hasRespawner(nodes: readonly NodeSummary[]): boolean {
+  return nodes.some(({ member }) => member?.tags[TAG.respawn] !== undefined);
 }
 
 function architectureOf({ member }: NodeSummary): string | undefined {

@@ -39,6 +39,7 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
+import { featureLevelOf, SPARE_IMAGES_LEVEL } from "../../../cluster/state/core/upgrades.ts";
 import { type ImageVersion, mountedImages } from "../../../spec/mounted_images.ts";
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
@@ -217,7 +218,21 @@ export class Forecast {
     const { backup } = state.sourceRequest!;
     const everyMs = backup === undefined ? 0 : (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
     const maxLossMs = Math.max(everyMs, this.#snapshot.nowMs - Math.min(...newest));
-    return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle ?? noMirror(workload) };
+    const waiting = {
+      workload,
+      nodeId,
+      outcome: "waits",
+      maxLossMs,
+      ...obstacle ?? noMirror(workload),
+    } as const;
+    // `node lost` starts the workload on its restored backup, which needs the image as a failover does.
+    const isRestorable = backup !== undefined && !failover.failsOver && failover.reason === "no-mirror";
+    const spare = isRestorable ? this.#lackOfSpareImage(workload) : undefined;
+    return spare === undefined ? waiting : {
+      ...waiting,
+      reason: `${waiting.reason}, and ${spare.reason}`,
+      remedy: `${spare.remedy}; ${waiting.remedy}`,
+    };
   }
 
   /**
@@ -263,16 +278,20 @@ export class Forecast {
     };
   }
 
-  /**
-   * Returns a warning if a replica without volumes would have to pull its image from the registry during a
-   * failover. This applies only if its application has mirrored volumes, and so is expected to fail over
-   * quickly. Otherwise, returns undefined.
-   */
+  /** Returns a warning if a workload's image has no spare, so that a failover would depend on the registry. */
   #lackOfSpareImage(workload: WorkloadInfo): Blocker | undefined {
-    if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
+    const { imageRef, imageDigest } = workload.request;
+    if (imageDigest === "" || this.#isImageElsewhere(workload)) return undefined;
+    const others = this.#live.filter(({ id }) => id !== workload.nodeId);
+    const needsUpgrade = !workload.isProtected &&
+      others.every(({ tags }) => featureLevelOf(tags) < SPARE_IMAGES_LEVEL);
     return {
-      reason: `no other node has its image ${workload.request.imageRef} yet`,
-      remedy: "wait while other nodes download the image; if the warning stays, their logs say why",
+      reason: `no other node has a spare of its image ${imageRef} yet`,
+      remedy: needsUpgrade
+        ? `upgrade ${
+          someOf(others.map(({ name }) => name))
+        }, because older releases keep no spare of the image`
+        : "wait while another node copies the image. If the warning stays, free up disk space on the other nodes, or look for the reason in their logs",
     };
   }
 

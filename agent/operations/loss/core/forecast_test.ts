@@ -109,7 +109,17 @@ Deno.test("check predicts for each kind of workload what the death of its node d
       ],
     ],
     [
-      /^returns: .* no other node has its image web:1 yet/,
+      /^returns: .* only if a download succeeds: .* a spare of its image web:1/,
+      (s) => web(s, { imageDigest: "d" }),
+    ],
+    [/^returns: .* a spare of its image web:1/, (s) => s.run("solo", { imageDigest: "d" })],
+    [
+      /^returns: (?!.*image)/,
+      (s) => [web(s, { imageDigest: "d" }), s.set(["n2"], { probe: { imageDigests: ["d"] } })],
+    ],
+    [/^waits: .* no mirror, and .* a spare of its image web:1/, (s) => database(s).request.imageDigest = "d"],
+    [
+      /^returns: .* no other node has a spare of its image web:1 yet/,
       (
         s,
       ) => [

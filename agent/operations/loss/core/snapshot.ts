@@ -129,8 +129,8 @@ export interface WorkloadInfo {
   /** Whether the workload's image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
   /**
-   * Whether the workload's application has mirrored volumes. If so, other nodes should keep the workload's
-   * image, so that a failover needs no download.
+   * Whether the workload's application has mirrored volumes. If so, several nodes keep the workload's
+   * image instead of one.
    */
   isProtected?: boolean;
   /**
