@@ -85,6 +85,11 @@ export class TestRegistry implements AsyncDisposable {
     return `${this.host}/${name}`;
   }
 
+  /** Deletes an image's digest from a repository, as some registries do when its tag is overwritten. */
+  async delete(image: TestImage | TestIndex, repository: string): Promise<void> {
+    await this.#request("DELETE", `/v2/${repository}/manifests/${image.manifest.digest}`, 202);
+  }
+
   /** Serves the same images also at `address` in a host's network, by a second process, until disposal. */
   async serveOn(host: Pick<TestHost, "spawn" | "runCommand">, address: string): Promise<ServedRegistry> {
     const config = `${this.dir}/${address}.yml`, log = `${this.dir}/${address}.log`;

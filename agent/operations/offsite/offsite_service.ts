@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
+  ImageDecision,
   OffsiteNodeService,
   type OffsiteService,
   OffsiteTargetSchema,
@@ -117,7 +118,7 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
     },
     async *recover(
-      { target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly, allowsSecondRun },
+      { target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly, allowsSecondRun, missingImages },
       context,
     ) {
       if (isReadOnly && !allowsSecondRun) {
@@ -127,8 +128,20 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
             "confirm that with --yes, or with the field allows_second_run",
         );
       }
+      if (!(missingImages in ImageDecision)) {
+        throw new RuntimeError(
+          "invalid",
+          `Cannot recover: missing_images has the unknown value ${missingImages}; use a value of ImageDecision`,
+        );
+      }
       const { signal } = context;
-      const options = { atMs: Number(atMs) || undefined, isReadOnly, client: principalOf(context), signal };
+      const options = {
+        atMs: Number(atMs) || undefined,
+        isReadOnly,
+        imageDecision: missingImages,
+        client: principalOf(context),
+        signal,
+      };
       for await (
         const event of streamProgress(({ onStep }) => recovery.run(target, { ...options, onStep }))
       ) {

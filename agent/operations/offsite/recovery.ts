@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type ImageDecision,
   type RecoverOutcome,
   RecoverOutcomeSchema,
   type SavedCluster,
@@ -25,6 +26,7 @@ import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
+import { MissingImages, type MissingImagesOptions } from "./missing_images.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
 import { awaitImages, type AwaitImagesOptions } from "../../storage/images/await_images.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
@@ -43,6 +45,11 @@ import type { Target } from "./target.ts";
 
 /** How often to check the rollouts of the recovered applications, in milliseconds. */
 const POLL_MS = 200;
+const UNDECIDED =
+  "the recovery is unfinished and offsite backups are still off, because a registry no longer has " +
+  "an image of the backup. The applications with other images are starting. Run the command again with " +
+  '"--missing-images current" to start the tag\'s current image, or with "--missing-images keep" to finish without ' +
+  "the image (in the API, missing_images)";
 
 export interface RecoveryOptions extends ResticNode, SavedImagesOptions, RecoveredRecordsOptions {
   /** This node's directory for offsite backups. */
@@ -50,7 +57,7 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
   apps: AppStore;
   urls: Pick<AppUrls, "of">;
   core: Pick<ClusterCore, "list" | "find" | "nodes" | "unreachable">;
-  images: SavedImagesOptions["images"] & AwaitImagesOptions["images"];
+  images: SavedImagesOptions["images"] & AwaitImagesOptions["images"] & MissingImagesOptions["images"];
   network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
@@ -68,6 +75,8 @@ export interface RecoverOptions {
   atMs?: number;
   /** If set, nothing is written to the offsite repository, either during the recovery or by later backups. */
   isReadOnly: boolean;
+  /** What to do if a registry no longer has an image of the backup. */
+  imageDecision: ImageDecision;
   client?: Principal;
   onStep: (step: string) => void;
   /**
@@ -78,7 +87,8 @@ export interface RecoverOptions {
 }
 
 /** The state of one recovery of a cluster from an offsite backup. */
-interface Run extends RecoverOptions {
+interface Run extends Omit<RecoverOptions, "imageDecision"> {
+  missing: MissingImages;
   repository: TargetRepository;
   snapshots: readonly Snapshot[];
   backup: ClusterSnapshot;
@@ -98,7 +108,8 @@ export class Recovery {
   /**
    * Recovers the cluster. Waits until the applications are running or have failed, and until any mirrors are
    * in sync and have the images. Nothing is changed before all data is on this node's disk. After a later
-   * error or a crash, calling it again continues the recovery.
+   * error or a crash, calling it again continues the recovery. The same goes for an outcome with
+   * `needsDecision`, which is returned without waiting for the applications.
    *
    * Throws `precondition` if the cluster is not empty, `not-found` without a matching backup, `exhausted` if
    * the disk is too small, and the errors of the target.
@@ -106,15 +117,37 @@ export class Recovery {
   async run(target: Target, options: RecoverOptions): Promise<RecoverOutcome> {
     if (this.#lock.isLocked()) throw refusal("precondition", "another recovery is in progress");
     const { onStep, signal } = options;
-    const { outcome, applications } = await this.#lock.runExclusive(() => this.#recover(target, options));
-    for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
+    const { images, imageRecords, signal: stopping } = this.#options;
+    const missing = new MissingImages({
+      images,
+      imageRecords,
+      decision: options.imageDecision,
+      signal: stopping,
+    });
+    const { outcome, applications } = await this.#lock.runExclusive(() =>
+      this.#recover(target, { ...options, missing })
+    );
+    outcome.missingImages = missing.found;
+    if (missing.needsDecision) {
+      outcome.needsDecision = true;
+      outcome.problems.push(UNDECIDED);
+      return outcome;
+    }
+    for (
+      const { workload, imageRef, currentDigest } of missing.found.filter(({ isReplaced }) => isReplaced)
+    ) {
+      outcome.warnings.push(
+        `"${workload}" has the current image of ${imageRef} (${currentDigest}) instead of the version in the backup`,
+      );
+    }
+    for (const name of applications) await this.#follow(name, { missing, outcome, onStep, signal });
     const { mirrors } = this.#options.volumes.copies;
     outcome.warnings.push(...await mirrors?.awaitCopies(Object.keys(outcome.volumesAtMs), signal) ?? []);
     outcome.warnings.push(...await awaitImages(this.#options.core.list(), { ...this.#options, signal }));
     return outcome;
   }
 
-  async #recover(target: Target, options: RecoverOptions) {
+  async #recover(target: Target, options: RecoverOptions & Pick<Run, "missing">) {
     const { dir, containerdNamespace, offsiteRecords, signal: stopping } = this.#options;
     const begun = offsiteRecords.recovery;
     if (begun === undefined) this.#requireEmpty();
@@ -145,8 +178,8 @@ export class Recovery {
     requireEmpty();
     const warnings = saved.problems.map((problem) => `the backup was incomplete: ${problem}`);
     const outcome = create(RecoverOutcomeSchema, { atMs: saved.atMs, warnings });
-    const { isReadOnly, onStep, signal } = options;
-    const run = { isReadOnly, onStep, signal, repository, snapshots, backup, saved, outcome };
+    const { isReadOnly, missing, onStep, signal } = options;
+    const run = { isReadOnly, missing, onStep, signal, repository, snapshots, backup, saved, outcome };
     options.onStep(
       `${resumed ? "continuing with" : "found"} the backup of ${new Date(backup.atMs).toISOString()}`,
     );
@@ -223,7 +256,7 @@ export class Recovery {
    * applications.
    */
   async #complete(run: Run): Promise<string[]> {
-    const { repository, snapshots, backup, saved, outcome, isReadOnly, onStep } = run;
+    const { repository, snapshots, backup, saved, missing, outcome, isReadOnly, onStep } = run;
     const { nodeId, nodeName, images, imageRecords, offsiteRecords, scheduleClock, signal } = this.#options;
     const former = newestMark(snapshots)?.owner;
     const ownership = newOwnership(former === undefined ? [] : [former]);
@@ -243,7 +276,10 @@ export class Recovery {
       const problem = await loadImage(image, { nodeId, nodeName, images, imageRecords, repository, signal });
       if (problem !== undefined) outcome.problems.push(problem);
     }
-    const applications = await recoverRecords(saved.records, this.#options);
+    const applications = await recoverRecords(saved.records, {
+      ...this.#options,
+      chooseImages: (name, services) => missing.ofApplication(name, services),
+    });
     if (recoveredTokens(saved.records, this.#options.records).length > 0) {
       outcome.warnings.push(
         "the API tokens are quarantined, because you may have removed some after the backup; " +
@@ -251,6 +287,7 @@ export class Recovery {
       );
     }
     for (const { id, request } of saved.workloads) await this.#start(id, request!, run);
+    if (missing.needsDecision) return applications;
     // Enable offsite backups last, because a backup of a half-recovered cluster would become the newest
     // backup.
     if (!isReadOnly) {
@@ -272,9 +309,11 @@ export class Recovery {
     return applications;
   }
 
-  async #start(id: string, request: VmSpawnRequest, { outcome, onStep }: Run): Promise<void> {
+  async #start(id: string, saved: VmSpawnRequest, { missing, outcome, onStep }: Run): Promise<void> {
     const { core, placer, signal } = this.#options;
-    const name = request.name || id;
+    const name = saved.name || id;
+    const request = core.find(id).kind === "found" ? saved : await missing.ofWorkload(name, saved);
+    if (request === undefined) return;
     onStep(`starting workload ${name}`);
     outcome.warnings.push(...directoryWarnings(name, request));
     // Drop the request's constraint to a specific node, because that node belonged to the lost cluster. Keep
@@ -298,7 +337,7 @@ export class Recovery {
    */
   async #follow(
     name: string,
-    { outcome, onStep, signal }: Pick<Run, "outcome" | "onStep" | "signal">,
+    { missing, outcome, onStep, signal }: Pick<Run, "missing" | "outcome" | "onStep" | "signal">,
   ): Promise<void> {
     const { apps, urls } = this.#options;
     onStep(`starting application ${name}`);
@@ -325,7 +364,8 @@ export class Recovery {
       }
       if (rollout.phase === "failed") {
         const number = apps.revision(name, record.revision)?.number ?? "REVISION";
-        const retry = `"${commandLine`hypercore rollback ${name} ${number}`}" tries again`;
+        const retry = missing.advice(name) ??
+          `"${commandLine`hypercore rollback ${name} ${number}`}" tries again`;
         return void outcome.problems.push(`application "${name}": ${rollout.problem}; ${retry}`);
       }
       outcome.running.push(name);

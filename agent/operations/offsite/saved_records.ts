@@ -4,6 +4,7 @@ import {
   AppRecordSchema,
   AppRevisionSchema,
   AppRolloutSchema,
+  type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type SavedCluster,
@@ -46,12 +47,19 @@ const COPIED = [
   "schedule-run/",
   "schedule/",
 ];
+/**
+ * Key prefixes of the records that a recovery never overwrites. A recovery that has stopped can be continued much
+ * later, and a user may have changed a secret, a login or a schedule meanwhile.
+ */
+const KEPT = ["secret/", "registry/", "schedule-run/", "schedule/"];
 
 export interface RecoveredRecordsOptions {
   records: Pick<Records, "list" | "put">;
   apps: Pick<AppStore, "record" | "revisions" | "rollout" | "putRecord">;
   newId: () => string;
   nowMs: () => number;
+  /** Returns the services with which to start an application, or undefined to leave the application out. */
+  chooseImages?: (application: string, services: ServiceRelease[]) => Promise<ServiceRelease[] | undefined>;
 }
 
 /** Returns the records that belong in a backup, decrypted. Throws `unavailable` if one cannot be decrypted. */
@@ -125,7 +133,7 @@ export function isRecordOf(application: string, { key, value }: SavedRecord): bo
 
 /**
  * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services
- * in dependency order. Existing applications, settings and tokens are left unchanged. Returns the names of all
+ * in dependency order. Existing applications, settings, tokens, secrets, logins and schedules are left unchanged. Returns the names of all
  * applications in the backup.
  */
 export async function recoverRecords(
@@ -134,7 +142,8 @@ export async function recoverRecords(
 ): Promise<string[]> {
   const copy = async (prefixes: readonly string[]) => {
     for (const prefix of prefixes) {
-      const found = saved.filter(({ key }) => key.startsWith(prefix));
+      const kept = new Set(KEPT.includes(prefix) ? options.records.list(prefix).map(({ key }) => key) : []);
+      const found = saved.filter(({ key }) => key.startsWith(prefix) && !kept.has(key));
       await Promise.all(
         found.map(({ key, value, isSecret }) => options.records.put(key, value, { isSecret })),
       );
@@ -182,7 +191,7 @@ export function recoveredTokens(
 async function rollOutAgain(
   name: string,
   saved: { desired: string; rollout: Uint8Array },
-  { apps, newId, nowMs }: RecoveredRecordsOptions,
+  { apps, newId, nowMs, chooseImages }: RecoveredRecordsOptions,
 ): Promise<void> {
   const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
   const hasFailed = phase === "failed" && revision === saved.desired;
@@ -192,6 +201,10 @@ async function rollOutAgain(
   const base = [hasFailed ? serving : saved.desired, serving, saved.desired]
     .map((wanted) => revisions.find(({ key }) => key === wanted)).find((each) => each !== undefined);
   if (base === undefined) return;
+  const services = chooseImages === undefined
+    ? base.value.services
+    : await chooseImages(name, base.value.services);
+  if (services === undefined) return;
   const number = numberOf(revisions[0].key) + 1;
   const key = revisionKey(number, newId());
   const value = create(AppRevisionSchema, {
@@ -199,7 +212,7 @@ async function rollOutAgain(
     // Remove the services' bind mounts of project files, so that they use the stored copies on any node. The
     // recovered cluster may have a node with the same name as the old home node, but that node does not have
     // the project directory.
-    services: base.value.services.map((release) => ({
+    services: services.map((release) => ({
       ...release,
       service: { ...release.service!, template: awayFromHome(release.service!.template!) },
     })),

@@ -94,3 +94,13 @@ Deno.test("a recovery keeps the ports closed that either cluster has closed", as
   const closures = new PortAccessRecords(records).list().map(({ closedBy }) => closedBy.n1);
   assert.deepEqual(closures, [Closure.ALL, Closure.ALL]);
 });
+
+Deno.test("a continued recovery keeps a secret that was changed meanwhile", async () => {
+  const records = await memoryStore();
+  await records.put("secret/changed", Uint8Array.of(2));
+  const saved = ["secret/changed", "secret/absent"].map((key) =>
+    create(SavedRecordSchema, { key, value: Uint8Array.of(1) })
+  );
+  await recoverRecords(saved, fake<Options>({ records }));
+  assert.deepEqual(saved.map(({ key }) => records.get(key)!.value![0]), [2, 1]);
+});

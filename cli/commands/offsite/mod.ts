@@ -108,6 +108,14 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
         ),
       ),
     )
+    .addOption(
+      onlyFlag(
+        new Option(
+          "--missing-images <decision>",
+          "if a registry no longer has an image of the backup: start the tag's current image, or keep the digest and leave the service down (default: ask)",
+        ).choices(["current", "keep"] as const),
+      ),
+    )
     .addOption(onlyFlag(new Option("-y, --yes", "with --read-only: do not ask for confirmation")))
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));

@@ -1,10 +1,14 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
 import { MAX_CREDENTIAL_BYTES } from "../../../agent/operations/offsite/limits.ts";
 import { parseTargetAddress, type Target } from "../../../agent/operations/offsite/target.ts";
 import { howToSave } from "../../../agent/spec/directories.ts";
 import {
+  ImageDecision,
+  type MissingImage,
   OffsiteService,
   type OffsiteStatusResponse,
   type RecoverOutcome,
+  type RecoverRequestSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
@@ -183,16 +187,60 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
   };
 }
 
+/** The values of `--missing-images`. */
+const IMAGE_DECISIONS = { ask: ImageDecision.ASK, current: ImageDecision.CURRENT, keep: ImageDecision.KEEP };
+
+interface RecoverOptions extends ClientOptions, TargetFlags {
+  at?: number;
+  readOnly?: boolean;
+  missingImages?: keyof typeof IMAGE_DECISIONS;
+  yes?: true;
+  json?: true;
+}
+
 /** Runs `hypercore backup recover TARGET`. Fails if any part of the cluster could not be recovered. */
-export async function recover(
-  url: string,
-  options: ClientOptions & TargetFlags & { at?: number; readOnly?: boolean; yes?: true; json?: true },
-  io: Io,
-): Promise<number> {
+export async function recover(url: string, options: RecoverOptions, io: Io): Promise<number> {
   const { readOnly, yes } = options;
   if (readOnly && !yes) await confirmSecondRun(io);
   const target = await readTarget(url, { keyFile: "-", ...options }, io);
   const request = { target, atMs: BigInt(options.at ?? 0), readOnly, allowsSecondRun: readOnly };
+  const call = (missingImages: ImageDecision) => callRecover({ ...request, missingImages }, { options, io });
+  const first = await call(IMAGE_DECISIONS[options.missingImages ?? "ask"]);
+  if (first.needsDecision) await io.err(formatLines(imageOffers(first.missingImages)));
+  const outcome = first.needsDecision && io.stdinIsTerminal
+    ? await call(
+      await isConfirmed("Start the current images?", io) ? ImageDecision.CURRENT : ImageDecision.KEEP,
+    )
+    : first;
+  const { running, urls, problems, needsDecision } = outcome;
+  const warnings = [...new Set([...first.warnings, ...outcome.warnings])];
+  const missingImages = outcome.missingImages.map(({ $typeName: _, ...image }) => image);
+  const at = formatTime(outcome.atMs);
+  const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: formatTime(atMs) }))
+    .sort((a, b) => a.name < b.name ? -1 : 1);
+  const result = { at, volumes, running, urls, warnings, problems, missingImages, needsDecision };
+  await io.out(
+    options.json ? `${JSON.stringify(result, null, 2)}\n` : formatLines([
+      `${needsDecision ? "partly recovered" : "recovered"} as of ${at}; later changes are missing`,
+      ...volumes.map(({ name, at }) => `volume ${name} is as of ${at}`),
+      ...running.map((name) => `${name} runs`),
+      ...urls,
+    ]),
+  );
+  await io.err(
+    formatLines([
+      ...warnings.map((text) => `warning: ${text}`),
+      ...problems.map((text) => `hypercore: ${text}`),
+    ]),
+  );
+  return problems.length === 0 ? exitCode.ok : exitCode.failed;
+}
+
+/** Starts or continues a recovery, and prints its steps. */
+async function callRecover(
+  request: MessageInitShape<typeof RecoverRequestSchema>,
+  { options, io }: { options: ClientOptions; io: Io },
+): Promise<RecoverOutcome> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: RESTORING });
@@ -206,27 +254,19 @@ export async function recover(
     throw interrupt.error("Cannot recover", () => apiError("Cannot recover", api, error));
   }
   if (outcome === undefined) throw new CommandError("Cannot recover: the agent did not report a result");
-  const { running, urls, warnings, problems } = outcome;
-  const at = formatTime(outcome.atMs);
-  const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: formatTime(atMs) }))
-    .sort((a, b) => a.name < b.name ? -1 : 1);
-  await io.out(
-    options.json
-      ? `${JSON.stringify({ at, volumes, running, urls, warnings, problems }, null, 2)}\n`
-      : formatLines([
-        `recovered as of ${at}; later changes are missing`,
-        ...volumes.map(({ name, at }) => `volume ${name} is as of ${at}`),
-        ...running.map((name) => `${name} runs`),
-        ...urls,
-      ]),
-  );
-  await io.err(
-    formatLines([
-      ...warnings.map((text) => `warning: ${text}`),
-      ...problems.map((text) => `hypercore: ${text}`),
+  return outcome;
+}
+
+/** Returns the lines that offer the current images of tags in place of the missing ones. */
+function imageOffers(missing: readonly MissingImage[]): string[] {
+  return [
+    ...missing.filter(({ currentDigest }) => currentDigest !== "").flatMap((image) => [
+      `! ${image.workload}: the registry no longer has the version of ${image.imageRef} that is in the backup`,
+      `    in the backup: ${image.digest}`,
+      `    current:       ${image.currentDigest}`,
     ]),
-  );
-  return problems.length === 0 ? exitCode.ok : exitCode.failed;
+    "  A current image may be a newer release, which can migrate the recovered data. Without an image, the service stays down.",
+  ];
 }
 
 /** Asks before a practice recovery, whose applications do their work a second time. Throws without consent. */
