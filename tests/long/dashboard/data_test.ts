@@ -76,6 +76,7 @@ Deno.test("a single machine's dashboard lists offsite backups, and restores them
     await page.sees(/acme is backed up offsite/);
     await page.sees(/Offsite backups\s+acme_data offsite/);
     await page.tab.goto((await n1.ok("dashboard")).trim());
+    await page.sees(/notes/);
     await page.click("notes");
   });
 
