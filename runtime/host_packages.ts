@@ -19,7 +19,6 @@ export const AGENT_PACKAGES: readonly string[] = [
   "containerd",
   "containerd.io", // Docker's own package of containerd and runc
   "containernetworking-plugins",
-  "e2fsprogs",
   "iproute2",
   "iptables",
   "nftables",

@@ -69,5 +69,5 @@ Deno.test("each package that install gets is also kept from removal, unless it i
   const lacks = "update-ca-certificates ssh restic catatonit qemu-storage-daemon";
   const recommended = (await outcome(lacks, { yes: true })).replace("update; install ", "").split(" ");
   const unkept = [...all, ...recommended].filter((name) => !AGENT_PACKAGES.includes(name));
-  assert.deepEqual(unkept, ["mount", "perl-base"]);
+  assert.deepEqual(unkept, ["e2fsprogs", "mount", "perl-base"]);
 });
