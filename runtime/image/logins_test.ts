@@ -104,7 +104,7 @@ Deno.test("the node's login replaces an expired login of the cluster, if allowed
     const expired = basicAuthorization("user", "expired");
     registry.fault = ({ headers }) =>
       headers.authorization === expired ? explained(403, "expired") : undefined;
-    using client = new TestRegistryClient({ login: RIGHT });
+    using client: TestRegistryClient = new TestRegistryClient({ login: RIGHT });
     let isAllowed = true;
     client.client.shareLogins({ find: () => EXPIRED, allowsFallback: () => isAllowed });
     assert.deepEqual(await client.blob(name, LAYER), LAYER.bytes);
