@@ -4,13 +4,14 @@
  */
 
 import { existsSync } from "node:fs";
-import { statfs } from "node:fs/promises";
 import { readIfThere } from "../container/orphaned_processes.ts";
+import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** Magic number by which statfs(2) identifies a tmpfs. */
 const TMPFS_MAGIC = 0x01021994;
+const STATFS_TIMEOUT_MS = 30_000;
 /** Memory that an upload into a tmpfs must leave free for the programs that write the file, in bytes. */
 const WRITER_BYTES = 2 << 20;
 
@@ -33,7 +34,10 @@ export async function requireSpace(
   directory: string,
   { cgroup, sizeBytes }: { cgroup: string; sizeBytes: number },
 ): Promise<void> {
-  if ((await statfs(directory)).type !== TMPFS_MAGIC) return;
+  // A child process asks, because the directory may be on a share whose server has died.
+  const args = ["--file-system", "--format=%t", "--", directory];
+  const { stdout } = await runCommand({ program: "stat", args, timeoutMs: STATFS_TIMEOUT_MS });
+  if (parseInt(stdout, 16) !== TMPFS_MAGIC) return;
   const [limit2, limit1, stat] = await Promise.all(
     ["max", "limit_in_bytes", "stat"].map((name) => readIfThere(`${cgroup}/memory.${name}`)),
   );

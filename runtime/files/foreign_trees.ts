@@ -3,14 +3,15 @@
  * volume, an allowed host directory, or a file system that another node has written to a mirror. A path into
  * such a tree could lead anywhere on the host through symbolic links. Code that works in such a tree
  * therefore takes a {@linkcode ForeignFile}, which cannot be constructed from a string. Programs that walk a
- * whole tree run in the sandbox of `runtime/volumes/sandbox.ts` instead.
+ * whole tree run in the sandbox of `runtime/volumes/sandbox.ts` instead. The calls are synchronous, so a tree that
+ * may include a network file system needs `held_paths.ts`.
  *
  * @module
  */
 
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
-import { cString, lastErrno, libc } from "../deno/c_library.ts";
+import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isSameMount, syncDirectory, syncFileSystem } from "../lib/files.ts";
 
@@ -34,6 +35,15 @@ const MAX_PATH_BYTES = 4_096;
  * directories at the same time.
  */
 const MAX_ATTEMPTS = 64;
+
+/** The arguments of openat2(2) for each way to resolve a path; see the methods of {@linkcode ForeignFile}. */
+export const OPENAT2 = {
+  call: SYS_OPENAT2,
+  flags: O_PATH | O_CLOEXEC,
+  beneath: RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH,
+  inRoot: RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS,
+  unresolved: { resolve: RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, flags: O_NOFOLLOW },
+} as const;
 
 const REASONS: Readonly<Record<number, string>> = {
   2: "it does not exist",
@@ -94,7 +104,7 @@ class ForeignFile implements Disposable {
    * as bytes need not be UTF-8.
    */
   open(path: string | Uint8Array): ForeignFile {
-    return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
+    return this.#open(path, OPENAT2.beneath);
   }
 
   /**
@@ -102,12 +112,12 @@ class ForeignFile implements Disposable {
    * component is a symbolic link, opens the link itself.
    */
   openUnresolved(path: string): ForeignFile {
-    return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, O_NOFOLLOW);
+    return this.#open(path, OPENAT2.unresolved.resolve, OPENAT2.unresolved.flags);
   }
 
   /** Opens a path as if this directory were the root directory of the process. */
   openInRoot(path: string): ForeignFile {
-    return this.#open(path, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS);
+    return this.#open(path, OPENAT2.inRoot);
   }
 
   /**
@@ -181,6 +191,11 @@ class ForeignFile implements Disposable {
     libc.close(this.fd);
   }
 
+  /** Disposes on another thread. Use it for the last reference to a mount, whose release can wait for a server. */
+  disposeInBackground(): void {
+    void libcAsync.close(this.fd);
+  }
+
   #open(path: string | Uint8Array, resolve: bigint, flags = 0n): ForeignFile {
     return openAt({ directory: BigInt(this.fd), path, resolve, flags });
   }
@@ -203,7 +218,7 @@ function openAt(
   },
 ): ForeignFile {
   const name = typeof path === "string" ? cString(path) : Uint8Array.of(...path, 0);
-  const how = new Uint8Array(BigUint64Array.of(O_PATH | O_CLOEXEC | flags, 0n, resolve).buffer);
+  const how = new Uint8Array(BigUint64Array.of(OPENAT2.flags | flags, 0n, resolve).buffer);
   for (let attempt = 1;; attempt++) {
     const fd = Number(libc.syscallWithTwoBuffers(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
     if (fd >= 0) return new ForeignFile(fd);

@@ -6,11 +6,12 @@ import { syncFileSystem } from "../lib/files.ts";
 import { memoryCgroupOf, requireSpace } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, openRoot, PathError } from "./foreign_trees.ts";
+import { holdPath } from "./held_paths.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../volumes/set_id_guard.ts";
 import { FSYNC_SCRIPT } from "./perl_calls.ts";
 
 const TAR = "/bin/tar";
-const EXDEV = 18;
+const [ENOENT, EXDEV] = [2, 18];
 /**
  * Shell code that is prepended to scripts that run in the file access sandbox. It redefines `sync FILE` and
  * `mv -fT FROM TO` as plain system calls made through Perl. The `mv` of the Rust coreutils (uutils) would
@@ -35,14 +36,14 @@ export async function openHostRoot(
     using stack = new DisposableStack();
     const root = stack.use(openRoot(`/proc/${pid}/root`));
     const users = stack.use(openRoot(`/proc/${pid}/ns/user`));
-    const mounts = stack.use(openRoot(`/proc/${pid}/ns/mnt`));
+    const mounts = stack.adopt(openRoot(`/proc/${pid}/ns/mnt`), (file) => file.disposeInBackground());
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     const cgroup = await memoryCgroupOf(pid);
     // Verify that the pid still belongs to the container only now, after its files in /proc have been opened.
     // The process may have exited in the meantime, and another process may have got its pid.
     if (await isProcessOf(id, pid)) {
       const namespaces = { user: isOwn ? undefined : users.path, mount: mounts.path };
-      return hostRoot((path) => root.openInRoot(path), { namespaces, cgroup, opened: stack.move() });
+      return hostRoot(root, { namespaces, cgroup, opened: stack.move() });
     }
   } catch {
     // The process no longer exists.
@@ -51,21 +52,21 @@ export async function openHostRoot(
 }
 
 /**
- * Returns a container root whose paths are resolved by `open`. Disposing the root disposes `opened`. Programs
+ * Returns a container root whose paths are resolved within `top`. Disposing the root disposes `opened`. Programs
  * that write files run in `cgroup`.
  */
 export function hostRoot(
-  open: (path: string) => ForeignFile,
+  top: ForeignFile,
   { namespaces, cgroup, opened }: { namespaces?: Namespaces; cgroup?: string; opened: Disposable },
 ): ContainerRoot {
   return {
     async stat(path) {
-      using file = open(path);
-      return await Deno.stat(file.path);
+      using file = await holdPath(path, { top });
+      return { isDirectory: file.isDirectory, isFile: file.isFile };
     },
     async *pack(path, { args, name, isExact, signal }) {
-      using directory = open(`${path}/.`);
-      if (name !== "." && await directory.stat(name) === undefined) throw new PathError(name, 2);
+      using directory = await holdPath(`${path}/.`, { top, entry: name, signal });
+      if (directory.entryErrno === ENOENT) throw new PathError(name, ENOENT);
       await using tar = new ConfinedProgram([TAR, ...args], {
         namespaces,
         directory: directory.path,
@@ -75,7 +76,7 @@ export function hostRoot(
       checkTar(TAR, await tar.ended(), { isExact });
     },
     async unpack(path, { args, archive, umask, dropsSetId, signal }) {
-      using directory = open(`${path}/.`);
+      using directory = await holdPath(`${path}/.`, { top, signal });
       await using tar = new ConfinedProgram([TAR, ...args], {
         namespaces,
         directory: directory.path,
@@ -91,8 +92,10 @@ export function hostRoot(
       await syncFileSystem(directory.path, signal);
     },
     async run(path, { script, args, replaces, input, sizeBytes, signal }) {
-      using directory = open(`${path}/.`);
-      refuseMountPoint(directory, replaces);
+      using directory = await holdPath(`${path}/.`, { top, entry: replaces, signal });
+      // The kernel would refuse to replace a mount point too, but only after the whole upload. The script reports
+      // any other problem with the entry.
+      if (directory.entryErrno === EXDEV) throw new RuntimeError("precondition", "it is a mount point");
       if (cgroup !== undefined) await requireSpace(directory.path, { cgroup, sizeBytes });
       const command = ["/bin/sh", "-c", `${PRELUDE}\n${script}`, "sh", ...args];
       await using shell = new ConfinedProgram(command, {
@@ -108,21 +111,6 @@ export function hostRoot(
     },
     [Symbol.dispose]: () => opened[Symbol.dispose](),
   };
-}
-
-/**
- * Throws `precondition` if a directory entry is a mount point. The kernel would refuse to replace it too, but
- * only after the whole upload.
- */
-function refuseMountPoint(directory: ForeignFile, name: string): void {
-  try {
-    directory.openUnresolved(name)[Symbol.dispose]();
-  } catch (error) {
-    // Fail only if the entry is a mount point (EXDEV). Ignore other path errors: the entry need not exist,
-    // and the copy script reports any other problem.
-    if (!(error instanceof PathError)) throw error;
-    if (error.errno === EXDEV) throw new RuntimeError("precondition", "it is a mount point");
-  }
 }
 
 /**

@@ -1,7 +1,7 @@
 /**
  * Files in containers: copies from and to containers ({@linkcode ContainerFiles}),
  * and files that exist only in memory, such as secrets (`ram_files.ts`).
- * `foreign_trees.ts` opens paths safely although a container can change them.
+ * `foreign_trees.ts` and `held_paths.ts` open paths safely although a container can change them.
  */
 
 import { posix } from "node:path";
@@ -19,6 +19,7 @@ import { openStoppedRoot } from "./stopped_root.ts";
 import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./file_access.ts";
 import { PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
+import { requireResponse } from "./held_paths.ts";
 import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
@@ -199,8 +200,8 @@ export class ContainerFiles implements FileAccess {
       }
       throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
     }
-    // Check first that the servers of the container's network shares respond. Paths are resolved
-    // synchronously, so a path on an unresponsive share would block the whole agent.
+    // Check first that the servers of the container's network shares respond, because tar would wait for
+    // them without a word.
     const silent = shares.length > 0 ? await findSilentShare(task.pid) : undefined;
     if (silent !== undefined) {
       const reason = `the server of its share "${silent}" does not respond; try again once it does`;
@@ -224,6 +225,7 @@ export class ContainerFiles implements FileAccess {
   ): Promise<Root> {
     const { folders, ownDisks } = this.#context;
     try {
+      for (const { source } of folders.of(spec)) await requireResponse(source);
       await folders.check(spec, application);
       const snapshot = await findSnapshot(this.#context, id);
       if (snapshot === undefined) throw new Error("its writable layer is missing");

@@ -3,6 +3,7 @@ import { helperEnvironment, killChild, runCommand } from "../lib/command.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { ContainerRoot } from "./file_access.ts";
 import { openRoot, PathError } from "./foreign_trees.ts";
+import { holdPath } from "./held_paths.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
 /**
@@ -35,12 +36,12 @@ export async function openStoppedRoot(
   const pid = await holdNamespace(stack);
   using node = openRoot(`/proc/${pid}/root`);
   await mountLayers(pid, snapshot);
-  const root = stack.use(node.openInRoot(STAGE));
+  const root = stack.adopt(node.openInRoot(STAGE), (file) => file.disposeInBackground());
   for (const each of mounts) {
-    using base = node.openInRoot(each.base);
-    using source = base.open(`./${each.subpath}`);
+    using base = await holdPath(each.base, { top: node });
+    using source = await holdPath(`./${each.subpath}`, { top: base, rejectsLinks: true });
     try {
-      using target = root.openInRoot(each.destination);
+      using target = await holdPath(each.destination, { top: root });
       await mount(pid, ["--rbind", source.path, target.path]);
     } catch (error) {
       // Skip a volume or host directory whose mount point does not exist in the stopped container. Such a
@@ -51,7 +52,7 @@ export async function openStoppedRoot(
   // Move the container's mounted file tree to / in the private mount namespace, so that `..` cannot lead out
   // of the tree.
   await mount(pid, ["--move", STAGE, "/"]);
-  return hostRoot((path) => root.openInRoot(path), { opened: stack.move() });
+  return hostRoot(root, { opened: stack.move() });
 }
 
 /**
