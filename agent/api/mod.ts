@@ -116,7 +116,11 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const apis = node.stack.features.flatMap(({ clientApis = [] }) => clientApis);
   const { tokens, key } = options.tokens;
   const { core, membership } = cluster;
-  const view = { find: cluster.view.find.bind(cluster.view), apps: scheduling.apps.store };
+  const view = {
+    find: cluster.view.find.bind(cluster.view),
+    isSchedule: cluster.view.isSchedule.bind(cluster.view),
+    apps: scheduling.apps.store,
+  };
   await using stack = new AsyncDisposableStack();
   const counters = new ApiMetrics(registry);
   const logins = token === undefined ? undefined : {

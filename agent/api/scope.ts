@@ -27,7 +27,7 @@ import { hasScopeSyntax, scopeCovers } from "../spec/scope_names.ts";
 const LIKE_ID = /^[0-9a-f]+$/;
 
 /** The cluster data that is needed to check whether an object is in a token's scope. */
-export interface ScopeView extends Pick<ClusterView, "find"> {
+export interface ScopeView extends Pick<ClusterView, "find" | "isSchedule"> {
   apps: Pick<AppStore, "names" | "releases" | "folders" | "allDirectories">;
 }
 
@@ -65,6 +65,7 @@ class TokenScope implements Scope {
   }
 
   workload(idOrName: string): string {
+    if (this.#view.isSchedule(idOrName)) throw noWorkload(idOrName);
     try {
       const { workload } = this.#view.find(idOrName);
       const owner = nameOf(workload.sourceRequest) ?? "";
@@ -80,10 +81,7 @@ class TokenScope implements Scope {
         return idOrName;
       }
     }
-    throw new RuntimeError(
-      "not-found",
-      `Cannot find workload "${idOrName}": this token has access to no workload with this id or name`,
-    );
+    throw noWorkload(idOrName);
   }
 
   includes(id: string): boolean {
@@ -284,4 +282,9 @@ function parseImagePattern(text: string): string {
     );
   }
   return text;
+}
+
+function noWorkload(idOrName: string): RuntimeError {
+  const reason = "this token has access to no workload with this id or name";
+  return new RuntimeError("not-found", `Cannot find workload "${idOrName}": ${reason}`);
 }

@@ -188,7 +188,7 @@ export interface GossipOptions {
   };
   images: Partial<Pick<SecretsOptions, "checkLogin">>;
   /** The stored applications and schedules. */
-  desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps"> & {
+  desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps" | "schedules"> & {
     secretUsers(core: ClusterCore): Map<string, string[]>;
   };
   /** Provides the id under which this node votes on the replicated state of volumes. */
@@ -235,6 +235,7 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
       records,
       requestRecords,
       apps: desired.apps,
+      schedules: desired.schedules,
       durable,
       signer,
       verifier: pins.verifier,

@@ -23,6 +23,7 @@ import type { TrustSubsystem } from "../trust/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadsSubsystem } from "../workloads/mod.ts";
 import { AppStore } from "./apps/app_store.ts";
+import { checkBorrowing } from "./apps/inventory/borrowed_volumes.ts";
 import { type Apps, openApps } from "./apps/mod.ts";
 import type { RunVotes } from "./cron/electors.ts";
 import { openRunVotes, openSchedules } from "./cron/mod.ts";
@@ -143,6 +144,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     engine,
     manager,
     apps: appStore,
+    schedules: scheduleRecords,
     search,
     local,
     log,
@@ -170,6 +172,11 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     async pinIfPrivileged(request, signal) {
       await requireTrustedImage(request, { images, imageRecords });
       return await pinIfPrivileged(request, { images, imageRecords, signal });
+    },
+    async checkSharing({ request, spec }, asked) {
+      await placement.uniqueness.check({ ...spec, mounts: [] });
+      const sources = { store: appStore, core: cluster.core, volumeRecords: registers.records };
+      return await checkBorrowing(request, { ...sources, ...asked, nodeId, manager, network });
     },
     stop: (id) => calls.stop(id),
     lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),

@@ -184,6 +184,8 @@ export interface JobSpec {
   application?: string;
   /** Id of the schedule that has started the job. */
   scheduleId?: string;
+  /** The volumes that a scheduled job mounts while they may belong to others. */
+  borrowedVolumes?: readonly string[];
 }
 
 /** Properties of the node that requests are validated against. */
@@ -282,7 +284,10 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
-function parseJob({ attached, temporary, application, scheduleId }: Job, restart: string): JobSpec {
+function parseJob(
+  { attached, temporary, application, scheduleId, borrowedVolumes }: Job,
+  restart: string,
+): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
   if (application !== "" && !NAME.test(application)) {
     throw invalid("job", application, "it is not a valid application name");
@@ -292,6 +297,7 @@ function parseJob({ attached, temporary, application, scheduleId }: Job, restart
     isTemporary: temporary,
     ...(application !== "" && { application }),
     ...(scheduleId !== "" && { scheduleId }),
+    ...(borrowedVolumes.length > 0 && { borrowedVolumes }),
   };
 }
 

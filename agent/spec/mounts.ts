@@ -203,6 +203,16 @@ export function volumeNames(mounts: readonly ContainerMount[]): string[] {
   return [...new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []))];
 }
 
+/**
+ * Returns a workload's mounts without the volumes that it borrows as a scheduled job. It neither keeps others from
+ * using those volumes, nor changes their settings.
+ */
+export function ownMounts(
+  { mounts, job }: { mounts: readonly ContainerMount[]; job?: { borrowedVolumes?: readonly string[] } },
+): ContainerMount[] {
+  return mounts.filter((mount) => mount.type !== "volume" || !job?.borrowedVolumes?.includes(mount.name));
+}
+
 /** Returns the names of the volumes that a request mounts, excluding volumes that its image declares. */
 export function requestedVolumes({ mounts }: Pick<VmSpawnRequest, "mounts">): string[] {
   return [...new Set(mounts.flatMap(({ type, source }) => type === "volume" ? source : []))];

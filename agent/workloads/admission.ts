@@ -10,7 +10,7 @@ import { commonDirectory } from "../spec/directories.ts";
 import { type LimitUse, MAX_HOST_PORTS, MAX_WORKLOADS, REMEDIES } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
-import { volumeNames } from "../spec/mounts.ts";
+import { ownMounts, volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
 import { type Allowlist, deviceEntry, entryFor, notAllowed } from "../../runtime/allowlist.ts";
 import type { FreeMemory } from "./free_memory.ts";
@@ -189,10 +189,10 @@ export class AdmissionLedger {
       if (port !== undefined && !isShared) {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
-      const volume = volumeNames(allocation.mounts).find((name) =>
+      const volume = volumeNames(ownMounts(allocation)).find((name) =>
         isShared && isOfManagedDirectory(name)
           ? commonDirectory(writtenIn(name, allocation), writtenIn(name, other)) !== undefined
-          : volumeNames(other.mounts).includes(name)
+          : volumeNames(ownMounts(other)).includes(name)
       );
       if (
         volume !== undefined && !canShareData(allocation.replica, other.replica) &&

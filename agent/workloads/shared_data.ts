@@ -7,6 +7,7 @@ import {
   databaseAt,
   databaseIn,
   databaseInShare,
+  scheduledWriterReason,
   sharedDatabaseReason,
 } from "../../runtime/volumes/databases.ts";
 import {
@@ -76,14 +77,19 @@ export async function findDatabases(
 }
 
 /**
- * Throws `invalid` if a replica would be an additional writer of a database. The plan of a deployment cannot
+ * Throws `invalid` if a replica or a scheduled job would be an additional writer of a database. A plan cannot
  * know that for data that is not mounted, so call this before each start, once the volumes are mounted. Shares
  * are mounted only during the start, so pass the result to the engine.
  */
 export async function rejectSecondServer(
   context: WorkloadContext,
-  { mounts, env, replica }: VmSpawnRequest,
+  { mounts, env, replica, job }: VmSpawnRequest,
 ): Promise<Pick<CreateOptions, "checkShare">> {
+  const borrowed = mounts.filter(({ source }) => job?.borrowedVolumes.includes(source));
+  const [written] = await findDatabases(context, { mounts: borrowed });
+  if (written !== undefined) {
+    throw new RuntimeError("invalid", `Cannot start the scheduled job: ${scheduledWriterReason(written)}`);
+  }
   if (replica === undefined || replica.sharedTargets.length === 0) return {};
   const { service, slot, sharedTargets } = replica;
   const refusal = (database: { name: string; target: string }) => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
+import { runRequest } from "../scheduling/cron/scheduler.ts";
 import { request, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
 Deno.test("an additional replica neither starts nor restarts on a database in a mounted volume", async () => {
@@ -41,4 +42,30 @@ Deno.test("an additional replica neither starts nor restarts on a database in a 
     return first.record.restarts === 1 && reason.test(early.reason);
   });
   assert.equal((await engine.get(early.id)).status, "stopped");
+});
+
+Deno.test("a scheduled job shares the volumes that it borrows, but writes to no database", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const volumes: typeof UNCHECKED_VOLUMES = Object.assign(Object.create(UNCHECKED_VOLUMES), {
+    dataPath: () => dir,
+  });
+  const { manager } = await startManager({ volumes });
+  stack.use(manager);
+  const mount = { type: "volume", source: "tables", target: "/srv" };
+  const run = (readOnly: boolean, sharedWrites: string[] = []) => {
+    const template = request({ ports: {}, restart: "no", mounts: [{ ...mount, readOnly }] });
+    return manager.spawn(runRequest({ id: "0123456789ab", request: template, sharedWrites }, 0));
+  };
+
+  await run(true);
+  await manager.spawn(request({ ports: {}, mounts: [mount] }));
+  await run(true);
+  await assert.rejects(run(false), { code: "already-exists", message: /the volume "tables" belongs to/ });
+  await run(false, ["tables"]);
+  await Deno.writeTextFile(`${dir}/PG_VERSION`, "");
+  await assert.rejects(run(false, ["tables"]), {
+    message: /second writer of the PostgreSQL data in "\/srv"/,
+  });
+  await run(true);
 });

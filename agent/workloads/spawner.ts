@@ -193,6 +193,7 @@ export async function checkMounts(
     (hasDirectories && Boolean((await engine.health()).usernsObstacle));
   await volumes.check(spec.mounts, {
     application: owningApplication(spec),
+    job: spec.job,
     ...containmentOf({ ...spec, hasHostUsers }),
     volumeCopies: spec.volumeCopies,
     volumeMinCopies: spec.volumeMinCopies,
@@ -280,6 +281,7 @@ async function createContainer(
   await volumes.readDirectories?.note(record.request);
   const acquired = await volumes.acquire(spec.mounts, {
     application: owningApplication(spec),
+    job: spec.job,
     volumeCopies: record.request.volumeCopies,
     volumeMinCopies: record.request.volumeMinCopies,
     takenFrom: record.takenFrom,

@@ -2,6 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { ContainerMount } from "../../runtime/engine.ts";
 import type { StoredVolume } from "../../runtime/volumes/mod.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
+import type { JobSpec } from "../spec/mod.ts";
 
 /**
  * The interface through which workloads use this node's volumes. `NodeVolumes` in
@@ -11,7 +12,12 @@ export interface VolumeProvider {
   /** Throws unless this node can provide these mounts. Creates nothing. */
   check(
     mounts: readonly ContainerMount[],
-    options?: Containment & { application?: string; volumeCopies?: number; volumeMinCopies?: number },
+    options?: Containment & {
+      application?: string;
+      job?: JobSpec;
+      volumeCopies?: number;
+      volumeMinCopies?: number;
+    },
   ): Promise<void>;
   /**
    * Filters `paths` down to the ones that exist on this node and that the application's workloads may mount.
@@ -27,6 +33,7 @@ export interface VolumeProvider {
       volumeCopies?: number;
       volumeMinCopies?: number;
       application?: string;
+      job?: JobSpec;
       takenFrom?: string;
       isShared?: (name: string) => boolean;
       signal?: AbortSignal;

@@ -116,6 +116,12 @@ export function sharedDatabaseReason(
     "keep 1 replica, or give each server a service and a volume of its own";
 }
 
+/** Returns why a scheduled job may not write to the mount of somebody else's database, with the remedy. */
+export function scheduledWriterReason({ name, target }: { name: string; target: string }): string {
+  return `the job would be a second writer of the ${name} data in "${target}", which corrupts it; ` +
+    'add ":ro" to the mount, or reach the database with --network';
+}
+
 async function subdirectories(directory: string): Promise<string[]> {
   const entries: Deno.DirEntry[] = [];
   for await (const entry of Deno.readDir(directory)) if (entries.push(entry) === MAX_ENTRIES) break;

@@ -143,6 +143,7 @@ function scopeOf(name: string): Scope {
   };
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
     find,
+    isSchedule: (text) => text === "shop-nightly",
     apps: fake({ names: new Set<string>(), releases: () => [], folders: () => create(AppFoldersSchema) }),
   })!;
 }
@@ -286,6 +287,11 @@ Deno.test("a scope's list reveals nothing about the other workloads of a node", 
   });
   const expected = create(NodesStateResponseSchema, { states: [{ node, workloads: [own] }] });
   assert.deepEqual(scopeOf("shop").list(all), expected);
+});
+
+Deno.test("a scope includes no schedule, whatever its name", () => {
+  assert.equal(scopeOf("shop-*").workload("shop-removed"), "shop-removed");
+  assert.throws(() => scopeOf("shop-*").workload("shop-nightly"), { code: "not-found" });
 });
 
 Deno.test("a scope includes longer names only with a star", () => {

@@ -103,7 +103,11 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
     () => n2.running.records.list("schedule/").length === 0,
   );
   await checkAt(startMs + 4 * HOUR_MS + 30 * SECOND_MS, [n1, n2]);
-  assert.equal((await runs()).length, 2);
+  assert.deepEqual(
+    (await runs()).filter(({ node }) => node !== n3),
+    [],
+    "its runs are removed, and none starts",
+  );
   closing.abort();
   await reading;
 });

@@ -12,6 +12,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { domainsOverlap, publishedDomains } from "../../spec/domain.ts";
 import { failoverOf } from "../../spec/failover.ts";
 import { isPinned } from "../../spec/directories.ts";
@@ -22,6 +23,7 @@ import { parseServiceName, replicaName, type ServiceName } from "../../spec/repl
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/instances.ts";
 import type { ListedInstance, NodeSummary } from "./core/reads.ts";
+import { runsOf, type ScheduleNames } from "./scheduled_runs.ts";
 import type { SealedLabels } from "./sealed_labels.ts";
 import { usesImage } from "../../spec/mounted_images.ts";
 
@@ -42,6 +44,7 @@ export interface ClusterViewOptions {
    */
   ownProof: (id: string) => WorkloadProof | undefined;
   labels: Pick<SealedLabels, "open">;
+  schedules: ScheduleNames;
 }
 
 /** Answers API queries about the whole cluster from this node's view, without calls to other nodes. */
@@ -86,7 +89,7 @@ export class ClusterView {
 
   /**
    * Finds a workload by id, unique id prefix, name, or service (see {@linkcode findReplica}), and returns its highest-ranked instance.
-   * Throws `invalid` for a malformed id or name, and `not-found` for an unknown or ambiguous one.
+   * A schedule stands for its latest run. Throws `invalid` for a malformed id or name, and `not-found` for an unknown or ambiguous one.
    */
   find(idOrName: string): ListedInstance {
     const service = parseServiceName(idOrName);
@@ -95,6 +98,7 @@ export class ClusterView {
     // ids through its request ids, and could otherwise craft an id that captures an application's name.
     const isExact = found.kind === "found" &&
       (found.id === idOrName || found.instances[0].workload.sourceRequest?.name === idOrName);
+    if (!isExact && this.isSchedule(idOrName)) return this.#latestRun(idOrName);
     const replica = !isExact
       ? findReplica(
         this.#core.list(),
@@ -119,6 +123,25 @@ export class ClusterView {
         throw new RuntimeError("not-found", `Cannot find workload "${idOrName}": ${reason}`);
       }
     }
+  }
+
+  isSchedule(idOrName: string): boolean {
+    return this.#options.schedules.find(idOrName) !== undefined;
+  }
+
+  /** Returns the runs of a schedule that have not been removed, oldest first. */
+  runsOf(scheduleId: string): ListedInstance[] {
+    return runsOf(scheduleId, this.#core);
+  }
+
+  #latestRun(idOrName: string): ListedInstance {
+    const run = this.runsOf(this.#options.schedules.find(idOrName)!.id).at(-1);
+    if (run !== undefined) return run;
+    throw new RuntimeError(
+      "not-found",
+      `Cannot find a run of schedule "${idOrName}": it has none; ` +
+        `"${commandLine`hypercore list ${idOrName}`}" shows when the next one is due`,
+    );
   }
 
   /**
@@ -168,7 +191,8 @@ export class ClusterView {
     return this.#core.list().find(({ workload }) => {
       const { sourceRequest } = workload;
       return sourceRequest !== undefined && !hasEnded(workload) &&
-        requestedVolumes(sourceRequest).includes(volume);
+        requestedVolumes(sourceRequest).includes(volume) &&
+        !sourceRequest.job?.borrowedVolumes.includes(volume);
     });
   }
 

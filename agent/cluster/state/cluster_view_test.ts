@@ -66,7 +66,10 @@ Deno.test("the name of an application goes before the beginning of another workl
     workload: workload("db0123456789", { sourceRequest: spawnRequest({ name: "shop" }) }),
   };
   const find = (text: string, found: object) =>
-    new ClusterView({ find: () => found, list: () => [other, own] } as never, fake<ClusterViewOptions>({}))
+    new ClusterView(
+      { find: () => found, list: () => [other, own] } as never,
+      fake<ClusterViewOptions>({ schedules: { find: () => undefined } }),
+    )
       .find(text);
   const found = { kind: "found", id: other.workload.id, instances: [other] };
   assert.equal(find("db", found), own);

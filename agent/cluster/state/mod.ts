@@ -33,6 +33,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import { eventName } from "../../spec/replica_name.ts";
 import { ClusterEvents } from "./cluster_events.ts";
 import { ClusterRoutes } from "./routing/cluster_routes.ts";
+import type { ScheduleNames } from "./scheduled_runs.ts";
 import { ClusterView } from "./cluster_view.ts";
 import { ClusterCore } from "./core/cluster_core.ts";
 import type { StateSigner, StateVerifier } from "./core/contract.ts";
@@ -81,6 +82,7 @@ export interface ClusterOptions {
   records: RecordStore;
   requestRecords: RequestRecords;
   apps: StoredRules;
+  schedules: ScheduleNames;
   durable: DurableState;
   signer: StateSigner;
   verifier: StateVerifier;
@@ -178,7 +180,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     membership,
     core,
     driver,
-    view: new ClusterView(core, { ownProof: proofOf, labels }),
+    view: new ClusterView(core, { ownProof: proofOf, labels, schedules: options.schedules }),
     labels,
     states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership, apps: options.apps }),

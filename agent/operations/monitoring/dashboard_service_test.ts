@@ -12,6 +12,7 @@ const NONE = { cpus: [0], memoryMib: [0], requests: [0], errors: [0], p95Ms: [0]
 Deno.test("a token's scope omits histories of other ids, but keeps those of its workloads", async () => {
   const names: Record<string, string> = { a1: "web", b2: "db" };
   const view = fake<ScopeView>({
+    isSchedule: () => false,
     find(id: string) {
       if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
       return { workload: { id, sourceRequest: { name: names[id] } } };

@@ -36,7 +36,7 @@ export interface SchedulesOptions extends
   Pick<SchedulerOptions, "spawn" | "stop">,
   Pick<
     ScheduleServiceOptions,
-    "lockName" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"
+    "lockName" | "pinIfPrivileged" | "checkSharing" | "workloadSecrets" | "scheduleClock"
   > {
   config: AgentConfig;
   nodeId: string;
@@ -59,6 +59,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
     stop,
     lockName,
     pinIfPrivileged,
+    checkSharing,
     workloadSecrets,
     scheduleClock,
     log,
@@ -96,6 +97,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
         schedules,
         lockName,
         pinIfPrivileged,
+        checkSharing,
         scheduleClock,
         workloadSecrets,
         newId,
@@ -104,7 +106,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
         // Tokens with a limited scope may not create schedules, because the scope is not checked when a
         // scheduled run starts.
         create: {
-          ...changes("operate", "cron", "timeZone"),
+          ...changes("operate", "cron", "timeZone", "allowsSharedWrites"),
           isOverridable: true,
           stores: "create the schedule",
         },

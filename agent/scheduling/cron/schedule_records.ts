@@ -22,6 +22,8 @@ export interface Schedule {
   createdBy: string;
   /** Template of the spawn request for each run. Each run gets its own name. */
   request: VmSpawnRequest;
+  /** The volumes of applications and other workloads to which the runs may write. */
+  sharedWrites: string[];
 }
 
 /** Decision to start a scheduled run, or to record it as not started. Times are in milliseconds since the epoch. */
@@ -67,13 +69,14 @@ export class ScheduleRecords {
     return this.list().find(({ id, request }) => id === idOrName || request.name === idOrName);
   }
 
-  async add({ id, times, createdAtMs, createdBy, request }: Schedule): Promise<void> {
+  async add({ id, times, createdAtMs, createdBy, request, sharedWrites }: Schedule): Promise<void> {
     const record = create(ScheduleRecordSchema, {
       cron: times.expression,
       timeZone: times.timeZone,
       createdAtMs: BigInt(createdAtMs),
       createdBy,
       request,
+      sharedWrites,
     });
     // Encrypt the schedule's record, because the workload's environment variables in it can contain secrets.
     const options = { isSecret: true, replaces: NO_VERSION };
@@ -132,6 +135,7 @@ export class ScheduleRecords {
         createdAtMs: Number(value.createdAtMs),
         createdBy: value.createdBy,
         request: value.request!,
+        sharedWrites: value.sharedWrites,
       };
     });
   }

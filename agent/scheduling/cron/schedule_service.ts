@@ -7,11 +7,11 @@ import {
 import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { CronTimes } from "./cron_times.ts";
-import type { ScheduleRecords } from "./schedule_records.ts";
+import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
-import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { checkClientDigest, parseSpawn, type WorkloadSpec } from "../../spec/mod.ts";
 import { requireClusterGrants } from "../../spec/grants.ts";
 import { withListing } from "../../spec/labels.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
@@ -29,6 +29,14 @@ export interface ScheduleServiceOptions {
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
   /** If the request has host privileges, pins it to the current digest of its image. */
   pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
+  /**
+   * Throws if a run would be rejected, because its ports or volumes belong to an application or another workload.
+   * Returns the volumes of others to which the runs may write.
+   */
+  checkSharing: (
+    run: { request: VmSpawnRequest; spec: WorkloadSpec },
+    options: { allowsSharedWrites: boolean; signal: AbortSignal },
+  ) => Promise<string[]>;
   /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -40,10 +48,13 @@ export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<ty
 }
 
 async function createSchedule(
-  { schedules, lockName, pinIfPrivileged, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
-  { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
+  options: ScheduleServiceOptions,
+  { cron, timeZone, allowsSharedWrites, request: given = create(VmSpawnRequestSchema) }:
+    CreateScheduleRequest,
   context: HandlerContext,
 ): Promise<{ id: string; nextRunMs: bigint }> {
+  const { schedules, lockName, pinIfPrivileged, checkSharing, scheduleClock, workloadSecrets, newId } =
+    options;
   const times = new CronTimes(cron, timeZone || "UTC");
   const createdAtMs = scheduleClock();
   const nextMs = times.next(createdAtMs);
@@ -55,12 +66,15 @@ async function createSchedule(
   checkRequest(request);
   checkClientDigest(request);
   requireClusterGrants(request);
-  const schedule = { id: newId(), times, createdAtMs, createdBy: clientName(context) ?? "", request };
-  const spec = parseSpawn(runRequest(schedule, nextMs), {
-    nodeName: request.node,
-    reservedPorts: new Set(),
-  });
+  const createdBy = clientName(context) ?? "";
+  const schedule: Schedule = { id: newId(), times, createdAtMs, createdBy, request, sharedWrites: [] };
+  const run = runRequest(schedule, nextMs);
+  const spec = parseSpawn(run, { nodeName: request.node, reservedPorts: new Set() });
   await workloadSecrets.check(spec.secrets, context.signal);
+  schedule.sharedWrites = await checkSharing({ request: run, spec }, {
+    allowsSharedWrites,
+    signal: context.signal,
+  });
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError(

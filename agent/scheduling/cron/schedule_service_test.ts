@@ -12,6 +12,7 @@ Deno.test("rule 8: the number of schedules is limited, and requests that cannot 
     schedules: { list: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
     lockName: () => Promise.reject(new Error("not needed without a name")),
     pinIfPrivileged: (request) => Promise.resolve(request),
+    checkSharing: () => Promise.resolve([]),
     scheduleClock: () => 0,
     workloadSecrets: { check: () => Promise.resolve() },
     newId: () => "0123456789ab",

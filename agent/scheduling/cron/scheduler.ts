@@ -8,10 +8,12 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { runsOf } from "../../cluster/state/scheduled_runs.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
 import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
@@ -250,10 +252,14 @@ export class Scheduler implements Disposable {
       signal.throwIfAborted();
       problem = reasonOf(error);
     }
+    if (schedules.find(id) === undefined) {
+      // The schedule was removed during the start, too early for the removal to find this run.
+      for (const { workload } of this.#runs(id)) await stop(workload.id);
+      return;
+    }
     const last = schedules.lastRun(id);
-    // Store the result only if nothing has changed while the run was being started: the schedule may have
-    // been removed, or another node may have handled a later run.
-    if (schedules.find(id) !== undefined && last?.settledMs === run.settledMs) {
+    // Store the result only if no other node has handled a later run in the meantime.
+    if (last?.settledMs === run.settledMs) {
       const missed = problem === "" ? 0 : last.missed + 1;
       await schedules.settle(id, { ...run, problem, missed, isStarting: false });
     }
@@ -268,9 +274,7 @@ export class Scheduler implements Disposable {
 
   /** Returns the runs of a schedule that have not been removed, oldest first. */
   #runs(scheduleId: string): ListedInstance[] {
-    return this.#options.core.list().filter(({ workload }) => {
-      return workload.sourceRequest?.job?.scheduleId === scheduleId;
-    });
+    return runsOf(scheduleId, this.#options.core);
   }
 
   /**
@@ -299,14 +303,20 @@ export class Scheduler implements Disposable {
 }
 
 /** Returns the spawn request of a schedule's run. Each run has its own id and name. */
-export function runRequest({ id, request }: Pick<Schedule, "id" | "request">, dueMs: number): VmSpawnRequest {
+export function runRequest(
+  { id, request, sharedWrites }: Pick<Schedule, "id" | "request" | "sharedWrites">,
+  dueMs: number,
+): VmSpawnRequest {
+  const written = requestedVolumes({ mounts: request.mounts.filter(({ readOnly }) => !readOnly) });
+  const borrowedVolumes = requestedVolumes(request)
+    .filter((name) => !written.includes(name) || sharedWrites.includes(name));
   const minute = new Date(dueMs).toISOString().replace(/[^0-9]/g, "").slice(0, 12);
   return create(VmSpawnRequestSchema, {
     ...request,
     name: request.name && `${request.name}-${minute}`,
     // Idempotency key: all nodes derive the same workload id from it.
     requestId: `schedule/${id}/${dueMs}`,
-    job: create(JobSchema, { scheduleId: id, dueMs: BigInt(dueMs) }),
+    job: create(JobSchema, { scheduleId: id, dueMs: BigInt(dueMs), borrowedVolumes }),
   });
 }
 

@@ -20,6 +20,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     times: new CronTimes("@hourly", "UTC"),
     createdAtMs: 0,
     createdBy: "",
+    sharedWrites: [],
     request,
   });
   const runs: ListedInstance[] = [];

@@ -9,6 +9,7 @@ import {
   VolumeOutcomeSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../../runtime/engine.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
 import { isUnreachable, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { GUEST_SYNC_MS } from "../../../runtime/vm/mod.ts";
@@ -44,7 +45,7 @@ const REMOVAL_MS = 45_000;
 
 export interface ClusterCallsOptions {
   localCalls: LocalCalls;
-  view: Pick<ClusterView, "find" | "list" | "node">;
+  view: Pick<ClusterView, "find" | "list" | "node" | "runsOf">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "client">;
   states: Pick<StateFetcher, "catchUp">;
@@ -81,7 +82,7 @@ export class ClusterCalls {
    * If the node is down, publishes a tombstone. The node stops its instance after it has rejoined the cluster. If the node is
    * considered alive but is unreachable, publishes a tombstone and throws `unavailable`.
    *
-   * If `idOrName` is a schedule, removes the schedule. The workloads that it has started keep running.
+   * If `idOrName` is a schedule, removes the schedule, and stops its runs.
    */
   async stop(
     idOrName: string,
@@ -91,6 +92,7 @@ export class ClusterCalls {
     const schedule = schedules.find(idOrName);
     if (schedule !== undefined) {
       await schedules.remove(schedule.id);
+      await allDone(view.runsOf(schedule.id).map(({ workload }) => this.stop(workload.id, options)));
       return create(NodeSchema);
     }
     const { isSelf, isLive, nodeId, nodeName, workload: { id, generation, sourceRequest } } = view.find(

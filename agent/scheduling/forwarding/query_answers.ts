@@ -126,6 +126,9 @@ export class QueryAnswers {
     if (!request.dryRun && owningApplication(request) !== undefined) {
       throw new Error("Cannot start a workload for a gossip query: only members start those of applications");
     }
+    if (!request.dryRun && request.job?.borrowedVolumes.length) {
+      throw new Error("Cannot start a workload for a gossip query: only schedules borrow volumes");
+    }
     const id = newId();
     const response =
       await (request.dryRun

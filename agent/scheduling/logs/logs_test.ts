@@ -86,6 +86,7 @@ class Cluster {
     return fake<LogsOptions>({
       nodeId: "self",
       core: core as never,
+      schedules: { find: () => undefined },
       manager: { async *watch() {} },
       enrolled: { everyone: [], isDenied: () => false },
       apps: {

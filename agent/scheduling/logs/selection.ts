@@ -2,6 +2,7 @@ import { applicationOf } from "../../../runtime/io/log_owner.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import { runsOf } from "../../cluster/state/scheduled_runs.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { listedName, parseServiceName, replicaName } from "../../spec/replica_name.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
@@ -11,7 +12,7 @@ import type { LogsOptions, LogSource } from "./types.ts";
 /** Maximum number of names that one request for logs may select. */
 export const MAX_LOG_NAMES = 256;
 
-type Options = Pick<LogsOptions, "nodeId" | "core" | "apps" | "search"> & { scope?: Scope };
+type Options = Pick<LogsOptions, "nodeId" | "core" | "apps" | "schedules" | "search"> & { scope?: Scope };
 
 /** A container's log, as described by the node that stores it. */
 interface OwnedLog {
@@ -43,7 +44,7 @@ export function checkNames(
 }
 
 /**
- * The applications, services, replicas and workloads that a log request names. Decides which logs belong to
+ * The applications, services, replicas, schedules and workloads that a log request names. Decides which logs belong to
  * them.
  */
 export class Selection {
@@ -55,7 +56,9 @@ export class Selection {
    * `AppStore.idsOf`.
    */
   readonly #applications = new Map<string, readonly string[]>();
-  readonly #workloads = new Map<string, LogLocation & { name: string }>();
+  readonly #workloads = new Map<string, LogLocation & { name: string; isRun?: true }>();
+  /** The requested names of schedules, by schedule id. Their runs are added to `#workloads` as they appear. */
+  readonly #schedules = new Map<string, string>();
 
   private constructor(options: Options) {
     this.#options = options;
@@ -68,10 +71,12 @@ export class Selection {
   static async resolve(names: readonly string[], options: Options): Promise<Selection> {
     checkCount(names);
     const selection = new Selection(options);
-    const { apps, scope, search } = options;
+    const { apps, schedules, scope, search } = options;
     for (const name of names) {
       const application = applicationIn(name, options);
-      if (application === undefined) {
+      const schedule = scope === undefined ? schedules.find(name) : undefined;
+      if (application === undefined && schedule !== undefined) selection.#schedules.set(schedule.id, name);
+      else if (application === undefined) {
         const location = await search.locate(scope?.workload(name) ?? name);
         selection.#workloads.set(location.id, { ...location, name });
       } else {
@@ -79,12 +84,14 @@ export class Selection {
         selection.#applications.set(application, apps.idsOf(application));
       }
     }
+    selection.#addRuns();
     return selection;
   }
 
-  /** Whether an application or a service is selected. */
+  /** Whether an application, a service or a schedule is selected. */
   get isGroup(): boolean {
-    return this.#groups.some((text) => parseServiceName(text)?.slot === undefined);
+    return this.#schedules.size > 0 ||
+      this.#groups.some((text) => parseServiceName(text)?.slot === undefined);
   }
 
   get applications(): string[] {
@@ -126,6 +133,7 @@ export class Selection {
    */
   sources(): SelectedInstance[] {
     const { core, nodeId } = this.#options;
+    this.#addRuns();
     const replicas = this.applications.flatMap((name) =>
       core.replicas(name).map(({ workload }) => workload.id)
     );
@@ -182,7 +190,9 @@ export class Selection {
   /** Returns the names of the selected workloads, and of the selected replicas that should run. */
   currentNames(): string[] {
     const replicas = this.applications.flatMap((application) => this.#replicasOf(application));
-    return [...this.#workloads.values(), ...replicas].map(({ name }) => name);
+    const withoutRuns = [...this.#schedules].filter(([id]) => runsOf(id, this.#options.core).length === 0);
+    const names = [...this.#workloads.values(), ...replicas].map(({ name }) => name);
+    return [...names, ...withoutRuns.map(([, name]) => name)];
   }
 
   /**
@@ -203,11 +213,12 @@ export class Selection {
   }
 
   /**
-   * Returns whether all selected workloads and replicas have ended permanently, or their applications are gone.
+   * Returns whether all selected workloads and replicas have ended permanently, or their applications and schedules are gone.
    * With `awaitsUpdates`, only the removal of an application ends its replicas.
    */
   isOver({ awaitsUpdates = false } = {}): boolean {
-    const { apps, core } = this.#options;
+    const { apps, core, schedules } = this.#options;
+    if (this.#schedules.keys().some((id) => schedules.find(id) !== undefined)) return false;
     const exists = ([name, ids]: [string, readonly string[]]) => {
       const now = apps.idsOf(name);
       const isReplaced = ids.length > 0 && now.length > 0 && !now.some((id) => ids.includes(id));
@@ -217,6 +228,19 @@ export class Selection {
       const [first] = this.#instancesOf(id);
       return core.isStopped(id) || (first === undefined ? isGone : hasEnded(first.workload));
     });
+  }
+
+  #addRuns(): void {
+    const { core } = this.#options;
+    if (this.#schedules.size === 0) return;
+    // Forget removed runs, so that a schedule can be followed for any length of time.
+    for (const [id, { isRun }] of this.#workloads) {
+      if (isRun && core.isStopped(id)) this.#workloads.delete(id);
+    }
+    for (const { nodeId, workload } of this.#schedules.keys().flatMap((id) => runsOf(id, core))) {
+      const { id, sourceRequest } = workload;
+      this.#workloads.set(id, { id, nodeId, name: sourceRequest!.name || id, isRun: true });
+    }
   }
 
   #haveReplicasEnded(application: string): boolean {

@@ -5,6 +5,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ScheduleNames } from "../../cluster/state/scheduled_runs.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import type { LogSearch } from "../forwarding/log_search.ts";
@@ -12,12 +13,13 @@ import type { LocalWorkloads } from "../forwarding/workload_service.ts";
 
 export interface LogsOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "isStopped">;
+  core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "list" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   network: Pick<PeerNetwork, "client">;
   engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;
   manager: Pick<WorkloadManager, "watch">;
   apps: Pick<AppStore, "names" | "record" | "revision" | "rollout" | "releases" | "idsOf" | "watch">;
+  schedules: ScheduleNames;
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;
   log: Log;

@@ -176,6 +176,9 @@ export class Placer {
     if (given.job?.application) {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }
+    if (given.job?.borrowedVolumes.length && !isScheduled) {
+      throw invalid("job", given.job.borrowedVolumes[0], "only a schedule borrows volumes");
+    }
     requireClusterGrants(given);
     // Parse the request first, so that an invalid request fails before any node is chosen.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });

@@ -9,7 +9,7 @@ import { claimOf } from "../../proxy/rules/path_rule.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
-import { volumeNames } from "../../spec/mounts.ts";
+import { ownMounts, volumeNames } from "../../spec/mounts.ts";
 import { compete, hasWebPort, hostPortsText, parseHostPorts, tcpPort } from "../../spec/ports.ts";
 import { EXPIRY_WAIT_MS, type Lock, type Locks } from "../../cluster/state/locks.ts";
 
@@ -231,7 +231,7 @@ export interface Address {
 
 type Addressed = Pick<
   WorkloadSpec,
-  "name" | "domains" | "rules" | "mounts" | "ports" | "ownPorts" | "published"
+  "name" | "domains" | "rules" | "mounts" | "ports" | "ownPorts" | "published" | "job"
 >;
 
 /**
@@ -275,14 +275,14 @@ export function applicationId(name: string): string {
 
 /** Returns the name, domains, volumes and ports of a workload, in the order in which they are locked. */
 export function addressesOf(
-  { name, domains, rules = [], mounts, published, ports: httpPorts, ownPorts }: Addressed,
+  { name, domains, rules = [], mounts, published, ports: httpPorts, ownPorts, job }: Addressed,
 ): Address[] {
   const ports = [...published, ...ownPorts.map(tcpPort)].sort((a, b) => a.hostPort - b.hostPort);
   const shared = httpPorts.map(({ hostPort }) => hostPort).filter((port) => !ownPorts.includes(port));
   const claims = [...domains, ...rules.filter(({ domain }) => domain !== "").map(claimOf)];
   const addresses = [
     ...claims.sort().map((value): Address => ({ kind: value.includes("/") ? "path" : "domain", value })),
-    ...volumeNames(mounts).sort().map((value): Address => ({ kind: "volume", value })),
+    ...volumeNames(ownMounts({ mounts, job })).sort().map((value): Address => ({ kind: "volume", value })),
     ...ports.map((port): Address => ({ kind: "host port", value: hostPortsText(port) })),
     ...shared.map((port): Address => ({ kind: "HTTP port", value: String(port) })),
   ];

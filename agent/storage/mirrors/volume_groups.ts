@@ -1,6 +1,6 @@
 import type { Replica, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isAnonymous, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
-import { volumeNames } from "../../spec/mounts.ts";
+import { ownMounts, volumeNames } from "../../spec/mounts.ts";
 import { hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { groupKey, isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
@@ -49,7 +49,7 @@ export class VolumeGroups {
   around(names: readonly string[]): string[] {
     const { manager, nodeId } = this.#options;
     const others = names.flatMap((name) => manager.usersOf(name))
-      .flatMap(({ spec }) => this.ofWorkload(volumeNames(spec.mounts), spec.replica))
+      .flatMap(({ spec }) => this.ofWorkload(volumeNames(ownMounts(spec)), spec.replica))
       .filter(({ holder }) => holder === nodeId);
     return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name))
       .sort();

@@ -18,7 +18,8 @@ import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
-import { volumeNames } from "../../spec/mounts.ts";
+import type { JobSpec } from "../../spec/mod.ts";
+import { ownMounts, volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { remove } from "./core/epochs.ts";
@@ -132,14 +133,16 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async check(
     mounts: readonly ContainerMount[],
-    { volumeCopies = 0, volumeMinCopies = 0, application, ...containment }: Containment & {
+    { volumeCopies = 0, volumeMinCopies = 0, application, job, ...containment }: Containment & {
+      job?: JobSpec;
       application?: string;
       volumeCopies?: number;
       volumeMinCopies?: number;
     } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
-    await this.copies.mirrors?.check({ mounts, copies: volumeCopies, minCopies: volumeMinCopies });
+    const wanted = { mounts: ownMounts({ mounts, job }), copies: volumeCopies, minCopies: volumeMinCopies };
+    await this.copies.mirrors?.check(wanted);
     const binds = (await this.#resolve(mounts, application)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths(application) });
@@ -171,11 +174,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    *   used before the handover.
    * - `volumeCopies`, `volumeMinCopies`: the numbers of copies that the workload requests.
    * - `application`: the workload's application, whose allowed host directories it may mount.
+   * - `job`: the workload's settings as a job. The volumes that it borrows keep their numbers of copies.
    * - `isShared`: returns whether another workload also uses a volume. Such volumes are kept after a failure.
    */
   async acquire(
     mounts: readonly ContainerMount[],
-    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, application, signal }: {
+    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, application, job, signal }: {
+      job?: JobSpec;
       application?: string;
       volumeCopies?: number;
       volumeMinCopies?: number;
@@ -215,7 +220,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       await requireAll(own);
       await requireAll(await this.#restOfGroup(mounts));
       if (takenFrom === undefined) {
-        await copies.mirrors?.configure({ mounts, copies: volumeCopies, minCopies: volumeMinCopies }, signal);
+        const wanted = {
+          mounts: ownMounts({ mounts, job }),
+          copies: volumeCopies,
+          minCopies: volumeMinCopies,
+        };
+        await copies.mirrors?.configure(wanted, signal);
       }
       // The call above may have just turned on mirroring. Mirrored volumes need a lease, so check the volumes
       // again.

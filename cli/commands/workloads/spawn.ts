@@ -17,6 +17,7 @@ import { ProgressView } from "../../output/progress.ts";
 import { parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../policy/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
+import { withChangeConsent } from "../apps/rollout/change_consent.ts";
 import { type HacFile, hacWarnings, parseHac } from "./hac.ts";
 import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "./spawn_options.ts";
 
@@ -94,12 +95,18 @@ async function schedule(
   },
 ): Promise<number> {
   const message = { cron, timeZone: options.timeZone, request: create(VmSpawnRequestSchema, request) };
-  const { id, nextRunMs } = await api.client(ScheduleService).create(message, {
-    timeoutMs: CALL_TIMEOUT_MS,
-  })
-    .catch((error) => {
-      throw apiError(`Cannot schedule "${request.imageRef}"`, api, error);
-    });
+  const action = `Cannot schedule "${request.imageRef}"`;
+  const createSchedule = ({ allowsSharedWrites }: { allowsSharedWrites?: boolean }) =>
+    api.client(ScheduleService).create({ ...message, allowsSharedWrites }, { timeoutMs: CALL_TIMEOUT_MS })
+      .catch((error) => {
+        throw apiError(action, api, error);
+      });
+  const { id, nextRunMs } = await withChangeConsent(createSchedule, {
+    action,
+    options,
+    io,
+    isSchedule: true,
+  });
   const nextRunAt = new Date(Number(nextRunMs)).toISOString();
   await io.out(options.json ? `${JSON.stringify({ id, nextRunAt })}\n` : `${id}\n`);
   return exitCode.ok;

@@ -478,7 +478,7 @@ function addPlacementOptions(command: Command) {
 }
 
 /**
- * Adds the flags `--schedule`, `--time-zone`, `--request-id`, `--dry-run` and `--json` to a command that
+ * Adds the flags `--schedule`, `--time-zone`, `--yes`, `--request-id`, `--dry-run` and `--json` to a command that
  * starts a workload.
  */
 function addCallOptions(command: Command) {
@@ -487,6 +487,9 @@ function addCallOptions(command: Command) {
       new Option("--schedule <cron>", 'run the workload on a cron schedule, e.g. "0 3 * * *" or @daily'),
     )
     .addOption(new Option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)"))
+    .addOption(
+      new Option("-y, --yes", "let the runs of --schedule write to the volumes of others, without asking"),
+    )
     .addOption(
       new Option(
         "--request-id <text>",

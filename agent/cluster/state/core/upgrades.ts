@@ -19,6 +19,8 @@ export const INHERITED_SETTINGS_LEVEL = 2;
 export const SCOPE_PURGE_LEVEL = 2;
 /** The feature level from which a node accepts `runs` in the checkpoint of a proof log. */
 export const CHECKPOINT_RUNS_LEVEL = 2;
+/** The feature level from which a node lets a scheduled job mount the volumes of others. */
+export const BORROWED_VOLUMES_LEVEL = 2;
 /** The feature level from which a node keeps the spare of any image that can fail over. */
 export const SPARE_IMAGES_LEVEL = 2;
 

@@ -5,12 +5,17 @@ import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 
 /**
- * Runs a change of an application. If the agent rejects it because it needs the user's consent, gets
+ * Runs a change of an application, or the creation of a schedule. If the agent rejects it because it needs the user's consent, gets
  * that consent and repeats the change. Throws {@linkcode UsageError} if there is neither `--yes` nor a terminal.
  */
 export async function withChangeConsent<T>(
   change: (consent: ChangeConsent) => Promise<T>,
-  { action, options, io }: { action: string; options: { yes?: boolean }; io: Io },
+  { action, options, io, isSchedule }: {
+    action: string;
+    options: { yes?: boolean };
+    io: Io;
+    isSchedule?: boolean;
+  },
 ): Promise<T> {
   const consent: ChangeConsent = {};
   for (;;) {
@@ -22,8 +27,10 @@ export async function withChangeConsent<T>(
       if (!options.yes) {
         if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
         await io.err(`${cause.message}.\n`);
-        if (!await isConfirmed(question.text, io)) {
-          throw new CommandError(`${action}: the services were not changed`);
+        if (!await isConfirmed(isSchedule ? "Create the schedule?" : question.text, io)) {
+          throw new CommandError(
+            `${action}: ${isSchedule ? "nothing was created" : "the services were not changed"}`,
+          );
         }
       }
       consent[question.field] = true;
