@@ -3,6 +3,8 @@ import { userInfo } from "node:os";
 import { AbortScope } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
+import { decodeText } from "../lib/text_files/decode.ts";
+import { parseJsonFile } from "../lib/text_files/json.ts";
 import { boundedText } from "./body.ts";
 import { explanationOf } from "./explanation.ts";
 
@@ -101,11 +103,11 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
   const refuse = (reason: string): never => {
     throw new RuntimeError("precondition", `Cannot read registry credentials "${file}": ${reason}`);
   };
-  let text: string;
+  let value: unknown;
   try {
     const { size } = await Deno.stat(file);
     if (size > MAX_CONFIG_FILE_BYTES) return refuse(`it is larger than ${MAX_CONFIG_FILE_BYTES} bytes`);
-    text = await Deno.readTextFile(file);
+    value = parseJsonFile(decodeText(await Deno.readFile(file)));
   } catch (cause) {
     if (cause instanceof Deno.errors.NotFound || cause instanceof Deno.errors.NotADirectory) return undefined;
     if (cause instanceof RuntimeError) throw cause;
@@ -116,13 +118,6 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
         cause,
       },
     );
-  }
-  let value: unknown;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    // The parser's message would quote the file and could reveal a secret.
-    return refuse("it is not JSON");
   }
   if (!isObject(value)) return refuse("it is not a JSON object");
   const { auths = {}, credHelpers = {}, credsStore } = value;

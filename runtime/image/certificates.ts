@@ -1,6 +1,8 @@
 import { join } from "node:path";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
+import { normalizePem } from "../lib/text_files/credentials.ts";
+import { decodeText } from "../lib/text_files/decode.ts";
 
 /** Directory in which Docker looks for the certificates of registries, with a subdirectory for each `HOST[:PORT]`. */
 export const DOCKER_CERTIFICATES_DIR = "/etc/docker/certs.d";
@@ -27,7 +29,7 @@ export async function readCertificates(dir: string): Promise<RegistryCertificate
     const names = entries.map(({ name }) => name).sort();
     const stems = (extension: string) =>
       names.filter((name) => name.endsWith(extension)).map((name) => name.slice(0, -extension.length));
-    const read = async (name: string) => new TextDecoder().decode(await Deno.readFile(join(dir, name)));
+    const read = async (name: string) => normalizePem(decodeText(await Deno.readFile(join(dir, name))));
     for (const stem of stems(".cert")) {
       if (names.includes(`${stem}.key`)) continue;
       throw new Error(`${stem}.cert has no ${stem}.key; if it is an authority, rename it to ${stem}.crt`);

@@ -64,7 +64,13 @@ Deno.test("a certificate and its key are read however they are saved", async () 
   for (const [index, [form, content]] of savedForms(pair.cert).entries()) {
     await Deno.writeFile(certFile, content);
     await Deno.writeFile(keyFile, savedForms(pair.key)[index][1]);
-    using files = await CertificateFiles.open({ certFile, keyFile, onChange() {}, onRefused() {} });
+    using files = await CertificateFiles.open({
+      certFile,
+      keyFile,
+      pollMs: POLL_MS,
+      onChange() {},
+      onRefused() {},
+    });
     assert.deepEqual(files.pair, pair, form);
   }
 });
