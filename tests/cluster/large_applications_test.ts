@@ -1,12 +1,29 @@
 import assert from "node:assert/strict";
 import { readDataFormat } from "../../agent/node/data_format.ts";
+import { failoverGroups } from "../../agent/operations/offsite/saved_mirroring.ts";
+import { formatOf, recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { MAX_DOMAINS } from "../../agent/spec/limits.ts";
 import { until } from "../support/until.ts";
 import { startNodes } from "./nodes.ts";
 import { shareVariables } from "./shared_variables.ts";
 
 Deno.test("services whose variables exceed a record deploy, roll back and recover", async () => {
-  await shareVariables({ count: 3, fileBytes: 192_000 });
+  await shareVariables({
+    count: 3,
+    fileBytes: 192_000,
+    async recover(lost, { running: { records } }) {
+      const saved = { records: savedRecords(lost.running.records), workloads: [] };
+      assert.deepEqual([formatOf(saved), formatOf({ records: [], workloads: [] })], [3, 2]);
+      assert.deepEqual(failoverGroups(["data"], saved), [["data"]]);
+      await recoverRecords(saved.records, {
+        records,
+        apps: new AppStore(records),
+        newId: () => "r",
+        nowMs: Date.now,
+      });
+    },
+  });
 });
 
 Deno.test("every node routes all domains of a workload that has the most", async () => {

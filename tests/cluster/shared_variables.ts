@@ -1,8 +1,5 @@
 import assert from "node:assert/strict";
 import { readDataFormat } from "../../agent/node/data_format.ts";
-import { failoverGroups } from "../../agent/operations/offsite/saved_mirroring.ts";
-import { formatOf, recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
-import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -24,9 +21,17 @@ function variablesOn(nodes: readonly TestNode[]): Map<string, readonly string[]>
   return variables;
 }
 
-/** Deploys, updates, rolls back and recovers an application whose `count` services share an `env_file` of `fileBytes`. */
+interface SharedVariables {
+  /** Number of services. */
+  count: number;
+  fileBytes: number;
+  /** Backs up the cluster of `lost`, and recovers it on `empty`. */
+  recover: (lost: TestNode, empty: TestNode) => Promise<void>;
+}
+
+/** Deploys, updates, rolls back and recovers an application whose services share an `env_file`. */
 export async function shareVariables(
-  { count, fileBytes }: { count: number; fileBytes: number },
+  { count, fileBytes, recover }: SharedVariables,
 ): Promise<void> {
   const envFile = (version: number): string[] =>
     Array.from(
@@ -66,18 +71,9 @@ export async function shareVariables(
     await until("the node cannot go back to 0.5.0", async () => await readDataFormat(dataDir) === "5");
   }
 
-  const saved = { records: savedRecords(n2.running.records), workloads: [] };
-  assert.deepEqual([formatOf(saved), formatOf({ records: [], workloads: [] })], [3, 2]);
-  assert.deepEqual(failoverGroups(["data"], saved), [["data"]]);
   await using recovered = await startNodes(["n3"]);
-  const { records } = recovered.nodes[0].running;
   const started = variablesOn(recovered.nodes);
-  await recoverRecords(saved.records, {
-    records,
-    apps: new AppStore(records),
-    newId: () => "r",
-    nowMs: Date.now,
-  });
+  await recover(n2, recovered.nodes[0]);
   await until("all services run again", () => started.size === count);
   assertAllHave(started, 1);
 }
