@@ -183,7 +183,7 @@ export const CLUSTER_LIMITS: Limit[] = [
       return deployments({ services: [service("web")] })[0];
     },
   },
-  { what: "revisions of an application", value: MAX_REVISIONS, MAX_SERVICES },
+  { what: "revisions of an application", value: MAX_REVISIONS },
   {
     what: "size of all revisions",
     value: QUOTAS.revisions.limit.bytes,
