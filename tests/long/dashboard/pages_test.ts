@@ -39,7 +39,7 @@ const DIALOGS: [route: string, label: string, shows: RegExp][] = [
   ["apps/shop", "Restart all", /only replica restarts/],
   ["apps/shop", "Back up", /will contain \/var\/lib\/db of shop\/db, \/var\/log of shop\/db/],
   ["apps/shop", "Restore", /will be gone/],
-  ["apps/shop", "Roll back", /(Note|Warning): /],
+  ["apps/shop", "Roll back", /back to revision \d\?[^]*replicas/],
   ["apps/shop", "Remove", /the data in \/var\/l.* will be kept/],
   ["workloads/blog", "Move", /will move|Cannot move/],
   ["nodes/n1", "Drain", /will stay on n1/],
@@ -221,28 +221,30 @@ Deno.test("the dashboard's pages say what is true, and offer what the token perm
   });
 
   await t.step("every dialog fits a phone and a desktop, and names volumes by their paths", async () => {
-    for (const [route, label, shows] of DIALOGS) {
-      await page.show(DESK);
-      await visit(page, route);
-      await page.click(label);
-      await page.sees(shows);
-      await page.sees(/^(?![^]*shop\.db)/);
-      for (const look of SCREENS) {
+    for (const look of SCREENS) {
+      for (const [route, label, shows] of DIALOGS) {
+        // Only the height may change while the dialog is open. A change between phone and desktop reloads the page.
+        await page.show({ ...look, height: 2 * PHONE.height });
+        await visit(page, route);
+        await page.click(label);
         await page.show(look);
+        await page.sees(shows);
+        await page.sees(/^(?![^]*shop\.db)/);
         assert.deepEqual(await overflowsOn(page, look), [], label);
         await takePictures(page, { name: `dialog ${label}`, look });
+        await page.click("Cancel");
       }
-      await page.click("Cancel");
     }
   });
 
   await t.step("the login page fits a phone and a desktop, with the reason of a failed login", async () => {
     await page.click("Log out");
-    await page.tab.locator(".login input").fill("wrong");
-    await page.click("Log in");
-    await page.tab.waitForSelector(".login [role=alert]");
+    await page.sees(/API token/);
     for (const look of SCREENS) {
       await page.show(look);
+      await page.tab.locator(".login input").fill("wrong");
+      await page.click("Log in");
+      await page.tab.waitForSelector(".login [role=alert]");
       assert.deepEqual(await overflowsOn(page, look), []);
       await takePictures(page, { name: "login", look });
     }
