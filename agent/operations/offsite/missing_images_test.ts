@@ -25,11 +25,12 @@ const REGISTRY: Record<string, [string | Error, Error?]> = {
 
 /** Recovers an application with one service for each image. Returns the digests that the services get. */
 async function recover(names: string[], decision: ImageDecision) {
-  const answer = (value: unknown) => value instanceof Error ? Promise.reject(value) : Promise.resolve(value);
+  const answer = <T>(value: T | Error): Promise<T> =>
+    value instanceof Error ? Promise.reject(value) : Promise.resolve(value);
   const missing = new MissingImages(fake<MissingImagesOptions>({
     images: {
-      resolve: (name: string) => answer(REGISTRY[name][0]),
-      checkPlatform: (name: string) => answer(REGISTRY[name][1]),
+      resolve: (name: string) => answer<string>(REGISTRY[name][0]),
+      checkPlatform: (name: string) => answer<void>(REGISTRY[name][1]),
     },
     imageRecords: { get: (name: string) => name === "loaded" ? { name } : undefined },
     decision,

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { EnsureOptions } from "../../../runtime/image/mod.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
@@ -17,7 +20,7 @@ import {
   type SpareImagesOptions,
 } from "./spare_images.ts";
 
-type Request = MessageInitShape<typeof VmSpawnRequestSchema>;
+type Request = Exclude<MessageInitShape<typeof VmSpawnRequestSchema>, VmSpawnRequest>;
 /** A workload's request, with its node and state if they are not the default. */
 type Workload = Request & { nodeId?: string; status?: string; mirrored?: boolean };
 
