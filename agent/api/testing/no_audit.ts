@@ -32,6 +32,7 @@ export function testHandler(
     audit: NO_AUDIT,
     view: {
       find: () => assert.fail("no client has a scope"),
+      isSchedule: () => assert.fail("no client has a scope"),
       apps: fake({ names: new Set<string>(), releases: () => [] }),
     },
     core: {

@@ -31,7 +31,7 @@ Deno.test("a schedule borrows the volume of an application", async (t) => {
     const { problem } = await until("the run is decided", async () => {
       for (const { running } of nodes) await running.scheduler.check();
       const last = schedules.lastRun(schedules.list()[0].id);
-      return last !== undefined && nowMs - last.dueMs < HOUR_MS && !last.isStarting && last;
+      return last !== undefined && nowMs - last.dueMs < HOUR_MS && !last.isStarting ? last : undefined;
     });
     return problem;
   };
