@@ -15,7 +15,8 @@ const FILE = "SSL_CERT_FILE";
  * read it, but Deno does not.
  */
 const DIRECTORIES = "SSL_CERT_DIR";
-const PEM = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
+/** Matches each certificate in a text in PEM format. */
+export const PEM_CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 
 /**
  * Makes Deno trust this machine's certificate authorities in addition to the built-in ones, for example for a
@@ -44,7 +45,8 @@ export function trustMachineAuthorities(): void {
 export function machineAuthorities(): string[] {
   const files = (Deno.env.get(DIRECTORIES)?.split(":") ?? [])
     .flatMap((dir) => orNone(() => Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`)));
-  const read = (path: string) => normalizePem(decodeText(Deno.readFileSync(path))).match(PEM) ?? [];
+  const read = (path: string) =>
+    normalizePem(decodeText(Deno.readFileSync(path))).match(PEM_CERTIFICATE) ?? [];
   const found = new Set(files.flatMap((path) => orNone(() => read(path))));
   return [
     ...orNone(() => tls.getCACertificates("system")),

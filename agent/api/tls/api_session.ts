@@ -1,12 +1,11 @@
 import type http2 from "node:http2";
-import { X509Certificate } from "node:crypto";
 import net, { isIP } from "node:net";
 import type { Duplex } from "node:stream";
 import tls from "node:tls";
 import { machineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { opened } from "../../../runtime/deno/tls_connect.ts";
 import { bareHost } from "../../../runtime/lib/hosts.ts";
-import { pinOf } from "./key_pin.ts";
+import { chainOf, isSignedByAuthority, isSignedByPin } from "./server_certificates.ts";
 import {
   type Http2Call,
   Http2Link,
@@ -100,13 +99,12 @@ export async function dialApi(
 ): Promise<net.Socket> {
   const { pin } = options;
   if (url.protocol === "http:") return await openTcp(url);
-  if (pin === undefined) return await openTls(url, { ...options, isPinned: false });
-  const socket = await openTls(url, { ...options, isPinned: true });
-  const certificate = new X509Certificate(socket.getPeerCertificate().raw);
-  if (pinOf(certificate.publicKey) === pin) return socket;
+  if (pin === undefined) return await openVerified(url, options);
+  const socket = await openTls(url, options);
+  if (isSignedByPin(chainOf(socket), pin)) return socket;
   socket.destroy();
   try {
-    return await openTls(url, { ...options, isPinned: false });
+    return await openVerified(url, options);
   } catch (error) {
     throw new Error(
       "its certificate does not have the expected key, and no trusted authority has signed it; " +
@@ -122,11 +120,24 @@ function openTcp(url: URL): Promise<net.Socket> {
   return opened(net.connect({ host: bareHost(url), port: Number(url.port || 80) }), "connect");
 }
 
-/** Opens a TLS connection. With `isPinned`, the certificate is not verified, so the caller must compare its key with the pin. */
+/** Opens a TLS connection to a server whose certificate a trusted authority has signed. */
+async function openVerified(url: URL, options: DialOptions): Promise<tls.TLSSocket> {
+  const { ca } = options;
+  const authorities = ca === undefined
+    ? [...tls.getCACertificates("default"), ...machineAuthorities()]
+    : [ca];
+  const socket = await openTls(url, { ...options, authorities });
+  if (isSignedByAuthority(chainOf(socket), authorities)) return socket;
+  socket.destroy();
+  throw new Error("its certificate is not an X.509 v3 certificate that a trusted authority has signed");
+}
+
+/** Opens a TLS connection. Without `authorities`, the certificate is not verified, so the caller must check it against the pin. */
 async function openTls(
   url: URL,
-  { isPinned, ca, tunnel, certificateName, signal }: DialOptions & { isPinned: boolean },
+  { authorities, tunnel, certificateName, signal }: DialOptions & { authorities?: string[] },
 ): Promise<tls.TLSSocket> {
+  const isPinned = authorities === undefined;
   const host = bareHost(url);
   const name = certificateName ?? host;
   // TLS cannot ask a server for the certificate of another IP address.
@@ -136,7 +147,7 @@ async function openTls(
     port: Number(url.port || 443),
     ...(isIP(name) === 0 && { servername: name }),
     ...(tunnel !== undefined && { socket: await tunnel() }),
-    ...(!isPinned && { ca: ca ?? [...tls.getCACertificates("default"), ...machineAuthorities()] }),
+    ...(!isPinned && { ca: authorities }),
     ALPNProtocols: ["h2"],
     minVersion: "TLSv1.2",
     rejectUnauthorized: !isPinned,
