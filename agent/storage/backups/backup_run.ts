@@ -2,6 +2,7 @@ import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { DEFAULT_BACKUPS, MAX_BACKUP_STORES, MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import type { NodeVolume } from "../../workloads/manager.ts";
+import { IF_MOVING } from "../volumes/volume_copies.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, newestBackup } from "./catalog.ts";
 import { backUpConsistently, type BackupNode, type ConsistentBackup } from "./consistent_backup.ts";
@@ -11,9 +12,6 @@ import type { Participant } from "./lockstep.ts";
 import type { Restic } from "./restic.ts";
 import type { RetentionPolicy } from "./retention.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
-
-/** Advice for a volume that is unavailable, as it is for a few seconds during a move or a failback. */
-const IF_MOVING = "; if the volume is moving to another node, wait until it has arrived and try again";
 
 export interface BackupRunsOptions extends BackupNode, FutureTimesOptions {
   repositories: Pick<VolumeRepositories, "catalogs" | "open" | "add" | "complete" | "prune">;
