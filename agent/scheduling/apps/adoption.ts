@@ -26,7 +26,7 @@ import { usesDefaultHostname } from "./core/host_names.ts";
 export interface AdoptionOptions {
   store: AppStore;
   core: Pick<ClusterCore, "hasMajority">;
-  view: Pick<ClusterView, "find">;
+  view: Pick<ClusterView, "find" | "isSchedule">;
   requests: Pick<RequestFinder, "find">;
   locks: Pick<AppLocks, "take">;
   nodeId: string;
@@ -60,12 +60,15 @@ export class Adoption {
     },
   ): Promise<{ application: string; service: string }> {
     parseImage(imageRef);
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
+    if (this.#options.view.isSchedule(idOrName)) {
+      throw refuse("it is a schedule; stop it, and spawn it again");
+    }
     const { id, sourceRequest } = this.#options.view.find(idOrName).workload;
     if (sourceRequest?.replica !== undefined) return sourceRequest.replica;
     const { store, requests, locks, nodeId } = this.#options;
     const request = (await requests.find(id))?.request;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (request === undefined) throw refuse("its node does not respond");
     checkHostRole(request, client);
     const reason = this.#refusal(request);

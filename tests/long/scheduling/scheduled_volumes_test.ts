@@ -83,6 +83,7 @@ Deno.test("a schedule borrows the volume of an application", async (t) => {
     const request = { imageRef: "dump:1", name: "dump", memory: 64, mounts, volumeCopies: 1 };
     await voter.call("hypercore.v1.ScheduleService/Create", { cron: "@hourly", request });
     assert.match((await cli("exec dump true")).err, /Cannot find a run of schedule "dump": it has none/);
+    assert.match((await cli("update dump --image dump:2")).err, /it is a schedule; stop it/);
     assert.equal((await cli("logs dump")).err, "hypercore: dump has no log\n");
     assert.equal(await tick(), "");
     const id = await runningOn(holder);
