@@ -323,6 +323,14 @@ export function clusterWorkloads(
     if (nodeId === undefined) return local.inspect({ ...request, id }, context);
     return remote(nodeId).inspect({ id }, { signal: context.signal });
   };
+  const rejectSchedule = (verb: string, idOrName: string) => {
+    if (scheduleStates.find(idOrName) === undefined) return;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot ${verb} "${idOrName}": it is a schedule, whose runs start only when they are due; ` +
+        '"hypercore run" starts a job now, and "hypercore stop" ends a run by its name',
+    );
+  };
   return {
     async *spawn(request, context) {
       const options = { signal: context.signal, by: clientName(context) };
@@ -343,16 +351,19 @@ export function clusterWorkloads(
       return { ...response, workload: response.workload && reportState(response.workload) };
     },
     restart(request, context) {
+      rejectSchedule("restart", request.id);
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.restart({ ...request, id }, context);
       return remote(nodeId).restart({ ...request, id }, forwarded(context));
     },
     suspend(request, context) {
+      rejectSchedule("kill", request.id);
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.suspend({ ...request, id }, context);
       return remote(nodeId).suspend({ ...request, id }, forwarded(context));
     },
     resume(request, context) {
+      rejectSchedule("start", request.id);
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.resume({ ...request, id }, context);
       return remote(nodeId).resume({ ...request, id }, forwarded(context));

@@ -92,7 +92,13 @@ Deno.test("a schedule borrows the volume of an application", async (t) => {
       (await holder.engine.list()).some(({ image, status }) => image === "db:2" && status === "running"),
     );
     assert.equal(shop.inSync(holder).length, 2);
-    assert.match((await cli("restart dump")).err, new RegExp(`"${id}": it is a job`));
+    assert.match((await cli("move dump")).err, new RegExp(`"${id}": it is a job`));
+    for (const verb of ["start", "restart", "kill"]) {
+      assert.match(
+        (await cli(`${verb} dump`)).err,
+        /it is a schedule, whose runs start only when they are due/,
+      );
+    }
     await finish(holder, "first");
     assert.equal(await ok("logs dump"), "first\n");
   });
