@@ -187,12 +187,12 @@ export class ClusterView {
   }
 
   /** Returns the workload that uses a volume, even if its node is unreachable. Ignores workloads that have ended. */
-  withVolume(volume: string): ListedInstance | undefined {
+  withVolume(volume: string, { ignoresBorrowers = false } = {}): ListedInstance | undefined {
     return this.#core.list().find(({ workload }) => {
       const { sourceRequest } = workload;
+      if (ignoresBorrowers && sourceRequest?.job?.borrowedVolumes.includes(volume)) return false;
       return sourceRequest !== undefined && !hasEnded(workload) &&
-        requestedVolumes(sourceRequest).includes(volume) &&
-        !sourceRequest.job?.borrowedVolumes.includes(volume);
+        requestedVolumes(sourceRequest).includes(volume);
     });
   }
 

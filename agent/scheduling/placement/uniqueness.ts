@@ -208,7 +208,7 @@ export class Uniqueness {
       case "path":
         return view.atDomain(domainIn(value));
       case "volume":
-        return view.withVolume(value);
+        return view.withVolume(value, { ignoresBorrowers: true });
       case "host port":
         return view.atPort(parseHostPorts(value), { isPublished: false });
       case "HTTP port":

@@ -103,10 +103,13 @@ Deno.test("a schedule borrows the volume of an application", async (t) => {
     assert.equal(await ok("logs dump"), "first\n");
   });
 
-  await step(t, "it runs while the application is down, which can then start again", async () => {
+  await step(t, "it runs while the application is down, and keeps the volume in use", async () => {
     await ok("remove shop");
     assert.equal(await tick(), "");
     await runningOn(holder);
+    await shop.deploy("db:2");
+    const removal = await cli("remove --volumes shop");
+    assert.match(removal.out + removal.err, /shop_pg.*workload \w+ uses it/);
     await shop.deploy("db:2");
     assert(
       (await holder.engine.list()).some(({ image, status }) => image === "db:2" && status === "running"),
