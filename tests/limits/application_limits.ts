@@ -114,6 +114,7 @@ export const APPLICATION_LIMITS: Limit[] = [
   {
     what: "size of all of them",
     value: compose.MAX_CONTENTS_BYTES,
+    isCostly: true,
     unit: "bytes",
     inputs: (size) => withConfigs(times(64, (at) => `${at}`.padEnd(size / 64))),
   },
@@ -126,6 +127,7 @@ export const APPLICATION_LIMITS: Limit[] = [
   {
     what: "Compose files, with `include` and `extends`",
     value: compose.MAX_FILES,
+    isCostly: true,
     inputs: (size) => {
       const files = Object.fromEntries(
         times(size, (at) => [`f${at}.yaml`, `services: {s${at}: {image: web}}`]),
@@ -146,6 +148,7 @@ export const APPLICATION_LIMITS: Limit[] = [
   {
     what: "values in a Compose file, after its aliases are expanded",
     value: compose.MAX_VALUES,
+    isCostly: true,
     inputs: (size) => up(`x-a: &a [${"1,".repeat(size / 50)}]\n${WEB}    command: [${"*a,".repeat(50)}]\n`),
   },
   {
@@ -165,6 +168,7 @@ export const REQUEST_LIMITS: Limit[] = [
   {
     what: "size of a request",
     value: MAX_MESSAGE_BYTES,
+    isCostly: true,
     unit: "bytes",
     inputs: (size) => [{
       path: "/cluster.services.api.ClusterService/Spawn",
@@ -192,6 +196,7 @@ export const REQUEST_LIMITS: Limit[] = [
   {
     what: "body of `POST /spawn`",
     value: MAX_BODY_BYTES,
+    isCostly: true,
     unit: "bytes",
     inputs: (size) => [json("/spawn", " ".repeat(size))],
   },

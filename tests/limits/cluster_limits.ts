@@ -220,6 +220,7 @@ export const NODE_LIMITS: Limit[] = [
   {
     what: "host ports",
     value: MAX_HOST_PORTS,
+    isCostly: true,
     // An application can have only eight times as many.
     inputs() {
       const portsOf = (at: number) =>

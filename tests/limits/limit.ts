@@ -26,6 +26,8 @@ export interface Limit {
   fill?: (node: TestNode, size: number) => Promise<Input>;
   /** What the error says at ten times the limit, if that is not the limit's value. */
   error?: RegExp;
+  /** Whether the inputs take too much CPU time for the gate. */
+  isCostly?: boolean;
 }
 
 const UNITS = {
