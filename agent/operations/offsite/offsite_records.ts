@@ -118,7 +118,15 @@ export class OffsiteRecords {
     return value && new TextDecoder().decode(value);
   }
 
+  /** Returns whether a record was written or removed after the unfinished recovery began. */
+  isChangedSinceRecovery(key: string): boolean {
+    const begun = this.#records.get(RECOVERY)?.version.counter ?? Infinity;
+    return (this.#records.table.get(key)?.version.counter ?? 0) > begun;
+  }
+
   async putRecovery(snapshot: string | undefined): Promise<void> {
+    // A continued recovery keeps its record, whose version says when the recovery began.
+    if (snapshot === this.recovery) return;
     if (snapshot === undefined) await this.#records.remove(RECOVERY);
     else await this.#records.put(RECOVERY, new TextEncoder().encode(snapshot));
   }

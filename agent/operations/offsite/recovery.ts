@@ -37,6 +37,7 @@ import {
   type RecoveredRecordsOptions,
   recoveredTokens,
   recoverRecords,
+  requireReadable,
 } from "./saved_records.ts";
 import { failoverGroups, mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
@@ -56,7 +57,7 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
   dir: string;
   apps: AppStore;
   urls: Pick<AppUrls, "of">;
-  core: Pick<ClusterCore, "list" | "find" | "nodes" | "unreachable">;
+  core: Pick<ClusterCore, "list" | "find" | "nodes" | "isMember" | "unreachable">;
   images: SavedImagesOptions["images"] & AwaitImagesOptions["images"] & MissingImagesOptions["images"];
   network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
@@ -166,6 +167,7 @@ export class Recovery {
     if (resumed === undefined) this.#requireEmpty();
     const backup = resumed ?? chooseBackup(backups, options.atMs);
     const saved = await repository.readCluster(backup.id);
+    requireReadable(saved, this.#options.core);
     const requireEmpty = () => {
       if (resumed === undefined) this.#requireEmpty();
       const name = applicationOfRoot(this.#options.apps, resumed ? saved.records : []);
@@ -271,13 +273,16 @@ export class Recovery {
         );
       });
     }
+    const isChanged = (key: string) => offsiteRecords.isChangedSinceRecovery(key);
+    const loading = { nodeId, nodeName, images, imageRecords, repository, isChanged, signal };
     for (const image of saved.images) {
       onStep(`loading image ${image.names.at(0) ?? image.digest}`);
-      const problem = await loadImage(image, { nodeId, nodeName, images, imageRecords, repository, signal });
+      const problem = await loadImage(image, loading);
       if (problem !== undefined) outcome.problems.push(problem);
     }
     const applications = await recoverRecords(saved.records, {
       ...this.#options,
+      isChanged,
       chooseImages: (name, services) => missing.ofApplication(name, services),
     });
     if (recoveredTokens(saved.records, this.#options.records).length > 0) {

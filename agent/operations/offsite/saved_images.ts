@@ -6,7 +6,7 @@ import { removeAll } from "../../../runtime/lib/files.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import { type ImageRecords, versionName } from "../../storage/images/image_records.ts";
+import { imageKeyOf, type ImageRecords, versionName } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
@@ -120,20 +120,23 @@ export async function downloadImage({ snapshot }: SavedImage, repository: Target
 
 /**
  * Loads an image that {@linkcode downloadImage} has downloaded. Returns the reason if the image is for
- * another platform, or its backup is malformed.
+ * another platform, or its backup is malformed. A name stays with an image that was loaded or built after the
+ * recovery began, which `isChanged` reports by the key of the name's record.
  */
 export async function loadImage(
   { snapshot, digest, names }: SavedImage,
-  { nodeId, nodeName, images, imageRecords, repository, signal }:
+  { nodeId, nodeName, images, imageRecords, repository, isChanged, signal }:
     & Omit<SavedImagesOptions, "core" | "apps" | "schedules">
-    & { repository: TargetRepository; signal: AbortSignal },
+    & { repository: TargetRepository; isChanged: (key: string) => boolean; signal: AbortSignal },
 ): Promise<string | undefined> {
   const dir = `${repository.workDir}/${snapshot}`;
   try {
     using restored = openRoot(dir);
     if (!(await restored.stat(IMAGE_FILE))?.isFile) return `its backup has no regular file ${IMAGE_FILE}`;
     using archive = restored.open(IMAGE_FILE);
-    for (const name of names) {
+    for (const saved of names) {
+      const isTaken = (imageRecords.get(saved)?.digest ?? digest) !== digest && isChanged(imageKeyOf(saved));
+      const name = isTaken ? versionName(saved, digest) : saved;
       const file = await Deno.open(archive.path);
       await images.load(file.readable, { name, signal });
       if (!name.includes("@")) await imageRecords.put({ name, digest, nodeId, nodeName });

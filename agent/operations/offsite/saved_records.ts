@@ -12,7 +12,9 @@ import {
   SavedRecordSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { INITIAL_OFFSITE_FORMAT, RAISED_LIMITS_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
-import { raisedLimitIn } from "../../cluster/state/raised_limits.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/state/core/upgrades.ts";
+import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 import { raisedLimitInRevision } from "../../scheduling/apps/changes/revision_encoding.ts";
 import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
 import { BY_CLUSTER } from "../../scheduling/apps/home_node/token_changes.ts";
@@ -31,6 +33,8 @@ const APP = "app/";
 const ROLLOUT = "app-rollout/";
 const TOKEN = "api-token/";
 const APP_PARTS = ["content/", "app-revision/"];
+/** Matches the keys whose second part is the name of an application. */
+const OF_APPLICATION = /^(content|app-[a-z]+)\//;
 /**
  * Key prefixes of the records that a backup includes besides applications, settings, tokens and closed ports, in the order of their
  * recovery. All other records are about nodes, which no longer exist at a recovery.
@@ -47,10 +51,7 @@ const COPIED = [
   "schedule-run/",
   "schedule/",
 ];
-/**
- * Key prefixes of the records that a recovery never overwrites. A recovery that has stopped can be continued much
- * later, and a user may have changed a secret, a login or a schedule meanwhile.
- */
+/** Key prefixes of the records that a recovery never overwrites, even if they are older than the recovery. */
 const KEPT = ["secret/", "registry/", "schedule-run/", "schedule/"];
 
 export interface RecoveredRecordsOptions {
@@ -58,6 +59,11 @@ export interface RecoveredRecordsOptions {
   apps: Pick<AppStore, "record" | "revisions" | "rollout" | "putRecord">;
   newId: () => string;
   nowMs: () => number;
+  /**
+   * Returns whether a record was written or removed after the recovery began. A recovery that has stopped can be
+   * continued much later, and must not undo what users did meanwhile.
+   */
+  isChanged?: (key: string) => boolean;
   /** Returns the services with which to start an application, or undefined to leave the application out. */
   chooseImages?: (application: string, services: ServiceRelease[]) => Promise<ServiceRelease[] | undefined>;
 }
@@ -94,6 +100,15 @@ export function formatOf({ records, workloads }: Pick<SavedCluster, "records" | 
   const exceeds = workloads.some(({ request }) => raisedLimitIn(request!) !== undefined) ||
     records.some(({ key, value }) => key.startsWith(REVISION) && needsRaisedLimits(value));
   return exceeds ? RAISED_LIMITS_OFFSITE_FORMAT : INITIAL_OFFSITE_FORMAT;
+}
+
+/** Throws `precondition` if a member of the recovering cluster could not read or run what a backup has. */
+export function requireReadable(
+  saved: Pick<SavedCluster, "records" | "workloads">,
+  core: Pick<ClusterCore, "nodes" | "isMember">,
+): void {
+  if (formatOf(saved) === INITIAL_OFFSITE_FORMAT) return;
+  requireUpgraded(core, { action: "recover", feature: "this backup", level: RAISED_LIMITS_LEVEL });
 }
 
 function needsRaisedLimits(revision: Uint8Array): boolean {
@@ -133,17 +148,22 @@ export function isRecordOf(application: string, { key, value }: SavedRecord): bo
 
 /**
  * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services
- * in dependency order. Existing applications, settings, tokens, secrets, logins and schedules are left unchanged. Returns the names of all
- * applications in the backup.
+ * in dependency order. Existing applications, settings, tokens, secrets, logins and schedules are left unchanged.
+ * Returns the names of the applications in the backup, except for those that were removed after the recovery began.
  */
 export async function recoverRecords(
   saved: readonly SavedRecord[],
   options: RecoveredRecordsOptions,
 ): Promise<string[]> {
+  const { isChanged = () => false } = options;
+  // The records of an application are copied again until the application itself is recovered, because the cluster
+  // deletes revisions and files that belong to no application.
+  const isNewer = (key: string) =>
+    isChanged(key) && (!OF_APPLICATION.test(key) || isChanged(`${APP}${key.split("/")[1]}`));
   const copy = async (prefixes: readonly string[]) => {
     for (const prefix of prefixes) {
       const kept = new Set(KEPT.includes(prefix) ? options.records.list(prefix).map(({ key }) => key) : []);
-      const found = saved.filter(({ key }) => key.startsWith(prefix) && !kept.has(key));
+      const found = saved.filter(({ key }) => key.startsWith(prefix) && !kept.has(key) && !isNewer(key));
       await Promise.all(
         found.map(({ key, value, isSecret }) => options.records.put(key, value, { isSecret })),
       );
@@ -169,9 +189,10 @@ export async function recoverRecords(
   for (const { key, value } of saved.filter(({ key }) => key.startsWith(APP))) {
     const name = key.slice(APP.length);
     const { isRemoving, revision } = fromBinary(AppRecordSchema, value);
-    if (isRemoving) continue;
+    const exists = options.apps.record(name) !== undefined;
+    if (isRemoving || (!exists && isChanged(key))) continue;
     names.push(name);
-    if (options.apps.record(name) !== undefined) continue;
+    if (exists) continue;
     await copy(APP_PARTS.map((prefix) => `${prefix}${name}/`));
     const rollout = saved.find((each) => each.key === `${ROLLOUT}${name}`)?.value ?? new Uint8Array();
     await rollOutAgain(name, { desired: revision, rollout }, options);

@@ -11,10 +11,16 @@ import { Closure } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { ApiTokens } from "../../api/tokens/mod.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
+import { derivedKeys } from "../../cluster/records/sealing.ts";
+import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import { revisionKey } from "../../cluster/state/core/revision_key.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { AppStore } from "../../scheduling/apps/app_store.ts";
 import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import { tcpPort } from "../../spec/ports.ts";
 import { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
-import { applicationOfRoot, recoverRecords, savedRecords } from "./saved_records.ts";
+import { OffsiteRecords } from "./offsite_records.ts";
+import { applicationOfRoot, recoverRecords, requireReadable, savedRecords } from "./saved_records.ts";
 
 type Options = Parameters<typeof recoverRecords>[1];
 
@@ -103,4 +109,67 @@ Deno.test("a continued recovery keeps a secret that was changed meanwhile", asyn
   );
   await recoverRecords(saved, fake<Options>({ records }));
   assert.deepEqual(saved.map(({ key }) => records.get(key)!.value![0]), [2, 1]);
+});
+
+Deno.test("a continued recovery undoes nothing that was changed or removed meanwhile", async () => {
+  await using records = await memoryStore({ keys: derivedKeys(() => [new Uint8Array(32)]) });
+  const offsiteRecords = new OffsiteRecords(records);
+  const apps = new AppStore(records);
+  const revision = create(AppRevisionSchema, {
+    services: [{ service: { name: "web", template: { imageRef: "web:1" } } }],
+  });
+  const key = revisionKey(1, "0".repeat(12));
+  const homeOn = (node: string) => toBinary(AppFoldersSchema, create(AppFoldersSchema, { home: { node } }));
+  const saved = [
+    { key: "certificate/api-key", value: Uint8Array.of(1) },
+    { key: "schedule/mail", value: Uint8Array.of(1) },
+    ...["kept", "removed", "waiting"].flatMap((name) => [
+      { key: `app/${name}`, value: toBinary(AppRecordSchema, create(AppRecordSchema, { revision: key })) },
+      { key: `app-revision/${name}/${key}`, value: toBinary(AppRevisionSchema, revision) },
+      { key: `app-folders/${name}`, value: homeOn("lost") },
+    ]),
+  ].map((record) => create(SavedRecordSchema, record));
+  const recover = async (undecided?: string) => {
+    await offsiteRecords.putRecovery("backup");
+    return await recoverRecords(saved, {
+      records,
+      apps,
+      newId: () => "1".repeat(12),
+      nowMs: Date.now,
+      isChanged: (key) => offsiteRecords.isChangedSinceRecovery(key),
+      chooseImages: (name, services) => Promise.resolve(name === undecided ? undefined : services),
+    });
+  };
+  const apiKey = () => records.get("certificate/api-key")!.value![0];
+  await records.put("certificate/api-key", Uint8Array.of(0));
+  await recover("waiting");
+  assert.equal(apiKey(), 1, "the backup replaces the key with which the empty cluster started");
+
+  await records.put("certificate/api-key", Uint8Array.of(2));
+  await records.put("app-folders/kept", homeOn("new"));
+  for (const each of ["schedule/mail", "app/removed", `app-revision/waiting/${key}`]) {
+    await records.remove(each);
+  }
+  assert.deepEqual(await recover(), ["kept", "waiting"]);
+  assert.equal(apiKey(), 2);
+  assert.equal(apps.folders("kept").home!.node, "new");
+  assert.deepEqual([records.get("schedule/mail"), apps.record("removed")], [undefined, undefined]);
+  assert.notEqual(apps.record("waiting"), undefined);
+});
+
+Deno.test("a backup beyond the limits of release 0.5.0 is recovered only if all members are upgraded", () => {
+  const backupWith = (length: number) => {
+    const domains = Array.from({ length }, (_, at) => `d${at}.example.org`);
+    const revision = create(AppRevisionSchema, { services: [{ service: { template: { domains } } }] });
+    const value = toBinary(AppRevisionSchema, revision);
+    return { records: [create(SavedRecordSchema, { key: "app-revision/shop/1-a", value })], workloads: [] };
+  };
+  const coreWith = (level: string) => {
+    const header = { tags: { [TAG.featureLevel]: level } };
+    const n2 = fake<NodeSummary>({ name: "n2", isSelf: false, kind: "hypercore", life: "live", header });
+    return { nodes: () => [n2], isMember: () => true };
+  };
+  assert.throws(() => requireReadable(backupWith(11), coreWith("1")), /Cannot recover: .* first upgrade n2$/);
+  requireReadable(backupWith(10), coreWith("1"));
+  requireReadable(backupWith(11), coreWith("2"));
 });
