@@ -363,8 +363,8 @@ export class Offsite {
           reason: `a new recovery key needs at least ${MIN_KEY_LENGTH} characters`,
         });
       }
-      // An existing repository still opens with such a key, which 0.5.0 accepted on standard input.
-      if (target.recoveryKey.includes(UNDECODED)) {
+      // 0.5.0 accepted such a key on standard input. It still opens its repository, and serves the cluster's next target.
+      if (isKeyGiven && target.recoveryKey.includes(UNDECODED)) {
         throw targetError("invalid", { url, reason: `the new recovery key ${UNDECODED_REASON}` });
       }
       // Do not let the client abort the creation of the repository. The repository could then exist without
