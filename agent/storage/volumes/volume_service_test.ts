@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { type CallOptions, createContextValues, type HandlerContext } from "@connectrpc/connect";
 import {
+  type ListVolumesRequest,
   ListVolumesRequestSchema,
+  type RemoveVolumeRequest,
   RemoveVolumeRequestSchema,
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -10,6 +12,7 @@ import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import { listBackups } from "../backups/repository_nodes.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
+import { volumeScene } from "./testing.ts";
 import {
   clusterVolumes,
   type ClusterVolumesOptions,
@@ -110,4 +113,46 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
   assert.deepEqual(listed.volumes?.map(({ problem }) => problem), [
     "it has just moved to another node; list it again",
   ]);
+});
+
+Deno.test("the volume of a managed directory stays if its home ends during the removal", async () => {
+  await using at = await volumeScene();
+  const { volumes, store, registers: { records } } = await at.start("n1");
+  const name = "shop_data";
+  const fill = (dir: string) => Deno.mkdir(`${dir}/data/rows`, { recursive: true });
+  await volumes.create(name, { workload: "", target: "", fill });
+  const core = { nodes: () => [{ id: "n1", name: "n1", life: "live", kind: "hypercore", isSelf: false }] };
+  const local = localVolumes({
+    nodeId: "n1",
+    nodeName: "n1",
+    core,
+    volumes,
+    volumeRecords: records,
+    manager: { volumes: () => volumes.list(), removeVolume: (name: string) => volumes.remove(name) },
+  } as unknown as LocalVolumesOptions);
+  // The called node still knows a home node, which the volume's primary no longer does.
+  let directories = [{ volume: name, path: "/srv/shop/data" }];
+  const called = clusterVolumes(
+    {} as never,
+    fake<ClusterVolumesOptions>({
+      coveredFolders: () => directories,
+      offsiteTimes: () => undefined,
+      core,
+      network: {
+        client: fakeClients(VolumeService, () => ({
+          list: (request: ListVolumesRequest) => local.list(request, context),
+          remove: (request: RemoveVolumeRequest) => local.remove(request, context),
+        })),
+      },
+      volumeRecords: { holders: () => [], registers: () => [], homes: { ofVolumes: () => ({ node: "n1" }) } },
+      backups: { list: () => Promise.resolve(new Map()) },
+    }),
+  );
+  const remove = async () => await called.remove(create(RemoveVolumeRequestSchema, { name }), context);
+  await assert.rejects(remove(), /it is a managed directory; mount it with "hypercore checkout/);
+  assert((await Deno.stat(`${store.dataPath(name)}/rows`)).isDirectory);
+
+  directories = [];
+  await remove();
+  assert.equal(await store.get(name), undefined);
 });
