@@ -44,7 +44,8 @@ export function isSignedByPin([der]: readonly Uint8Array[], pin: string): boolea
  */
 export function isSignedByAuthority(chain: readonly Uint8Array[], authorities: readonly string[]): boolean {
   if (chain.length === 0 || !isStrictlyEncoded(chain[0])) return false;
-  const [own, ...sent] = chain.map(parse);
+  // The TLS client checks the constraints of an intermediate certificate only if it can parse that certificate.
+  const [own, ...sent] = chain.filter(isStrictlyEncoded).map(parse);
   const trusted = authorities.flatMap((text) => text.match(PEM_CERTIFICATE) ?? [])
     .map((text) => new X509Certificate(text));
   const reached = new Set([own]);
