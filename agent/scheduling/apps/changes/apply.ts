@@ -165,6 +165,7 @@ export class ChangeApplier {
       before: baseOf(current),
       volumeRecords: this.#options.volumeRecords,
       volumeNodes,
+      isRollback: asked.isRollback,
       action: options.action,
     });
     // Ask for consent only after the nodes have looked for databases, for which no consent suffices. The

@@ -54,12 +54,18 @@ interface VolumePlaces extends Pick<AppChangesOptions, "volumeRecords">, Pick<Pl
 
 /**
  * Throws `invalid` if one node would have more volumes with periodic backups than it can back up together. An
- * application that is beyond the limit already can still change, unless that adds to the node's volumes.
+ * application that is beyond the limit already can still change, unless that adds to the node's volumes. A
+ * rollback is always allowed, because a stored revision may be older than the limit.
  */
 export function requireBackupsFit(
   revision: AppRevision,
-  { before, action, ...places }: VolumePlaces & { before: AppRevision | undefined; action: string },
+  { before, action, isRollback, ...places }: VolumePlaces & {
+    before: AppRevision | undefined;
+    action: string;
+    isRollback?: boolean;
+  },
 ): void {
+  if (isRollback) return;
   const earlier = backedUpVolumes(before, places);
   for (const [node, { length }] of backedUpVolumes(revision, places)) {
     if (length <= Math.max(MAX_BACKUP_VOLUMES, earlier.get(node)?.length ?? 0)) continue;

@@ -82,12 +82,19 @@ Deno.test("rule 8: no change adds more backed-up volumes to a node than a backup
   const volumeRecords = fake<AppChangesOptions["volumeRecords"]>({ holders: () => [] });
   const check = (
     revision: AppRevision,
-    { before, nodes = 1 }: { before?: AppRevision; nodes?: number } = {},
+    { before, nodes = 1, isRollback }: { before?: AppRevision; nodes?: number; isRollback?: boolean } = {},
   ) => {
     const volumeNodes = Object.fromEntries(
       Array.from({ length: 64 }, (_, at) => [`v${at}`, `n${at % nodes}`]),
     );
-    requireBackupsFit(revision, { application: "shop", before, volumeRecords, volumeNodes, action });
+    requireBackupsFit(revision, {
+      application: "shop",
+      before,
+      volumeRecords,
+      volumeNodes,
+      action,
+      isRollback,
+    });
   };
   const tooMany = withVolumes(MAX_BACKUP_VOLUMES + 1, {});
   const message = /node "n0" would back up 3\d of its volumes together, and the limit is 32/;
@@ -97,6 +104,7 @@ Deno.test("rule 8: no change adds more backed-up volumes to a node than a backup
     message,
   });
   check(tooMany, { nodes: 2 });
+  check(tooMany, { isRollback: true });
   check(tooMany, { before: tooMany });
   assert.throws(() => check(withVolumes(MAX_BACKUP_VOLUMES + 2, {}), { before: tooMany }), { message });
 });
