@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { type CallOptions, createContextValues, type HandlerContext } from "@connectrpc/connect";
 import {
-  type ListVolumesRequest,
   ListVolumesRequestSchema,
-  type RemoveVolumeRequest,
   RemoveVolumeRequestSchema,
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -140,8 +138,10 @@ Deno.test("the volume of a managed directory stays if its home ends during the r
       core,
       network: {
         client: fakeClients(VolumeService, () => ({
-          list: (request: ListVolumesRequest) => local.list(request, context),
-          remove: (request: RemoveVolumeRequest) => local.remove(request, context),
+          list: async (request: MessageInitShape<typeof ListVolumesRequestSchema>) =>
+            await local.list(create(ListVolumesRequestSchema, request), context),
+          remove: async (request: MessageInitShape<typeof RemoveVolumeRequestSchema>) =>
+            await local.remove(create(RemoveVolumeRequestSchema, request), context),
         })),
       },
       volumeRecords: { holders: () => [], registers: () => [], homes: { ofVolumes: () => ({ node: "n1" }) } },
