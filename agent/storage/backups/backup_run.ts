@@ -106,7 +106,8 @@ export class BackupRuns {
   async #find(names: readonly string[]): Promise<NodeVolume[]> {
     if (names.length > MAX_BACKUP_VOLUMES) {
       const reason =
-        `one node has ${names.length} of them, and can back up at most ${MAX_BACKUP_VOLUMES} together`;
+        `one node has ${names.length} of them, and can back up at most ${MAX_BACKUP_VOLUMES} together; ` +
+        "back up fewer services, or move some to another node";
       throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
     }
     const all = await this.#options.manager.volumes();

@@ -24,7 +24,7 @@ import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } fro
 import { baseOf, type Current, servicesOf } from "./current.ts";
 import { type Draft, Drafter } from "./draft.ts";
 import { requireExternalVolumes } from "./external_volumes.ts";
-import { mirroredImageVolumes } from "./image_volumes.ts";
+import { protectedImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
 import { downtimeWarnings } from "./downtime.ts";
 import { requireBackupsFit, requireStorable } from "./revision_limits.ts";
@@ -139,7 +139,7 @@ export class ChangeApplier {
     { name, key, current, revision, changes, asked, directories, home }: Draft,
     { plan, left, options }: { plan: Plan; left: LeftGroups; options: ApplyOptions },
   ): Promise<void> {
-    const imageVolumes = await mirroredImageVolumes(revision.services, {
+    const imageVolumes = await protectedImageVolumes(revision.services, {
       ...this.#options,
       application: name,
       started: startedServices({ current, revision }),
@@ -154,7 +154,7 @@ export class ChangeApplier {
         managed: asked.deployed &&
           mirroredProject(revision.services.map(({ service }) => service!), directories),
         left,
-        imageVolumes,
+        imageVolumes: imageVolumes.filter(({ isMirrored }) => isMirrored),
         ...options,
       },
     );
@@ -164,7 +164,7 @@ export class ChangeApplier {
       application: name,
       before: baseOf(current),
       volumeRecords: this.#options.volumeRecords,
-      volumeNodes,
+      imageVolumes: imageVolumes.map(({ name }) => name),
       isRollback: asked.isRollback,
       action: options.action,
     });

@@ -1,6 +1,6 @@
 /**
  * Finds the volumes that only the images of a change declare, so that the nodes can check the copies of these
- * volumes before any replica stops.
+ * volumes before any replica stops, and so that they count towards the limit of a backup.
  *
  * @module
  */
@@ -29,20 +29,22 @@ interface Lookup {
   signal?: AbortSignal;
 }
 
-/** Returns the volumes of the images of those started services that ask for mirrors. */
-export async function mirroredImageVolumes(
+/** Returns the volumes of the images of those started services that ask for mirrors or periodic backups. */
+export async function protectedImageVolumes(
   services: readonly ServiceRelease[],
   lookup: Lookup,
-): Promise<ImageVolume[]> {
+): Promise<(ImageVolume & { isMirrored: boolean })[]> {
   const { application, started, volumeRecords } = lookup;
   const replicas = desiredReplicas({ services });
-  const mirrored = started.filter(({ template }) => template!.volumeCopies > 1);
-  const names = await Promise.all(mirrored.map(async (service) => {
+  const volumes = await Promise.all(started.map(async (service) => {
+    const isMirrored = service.template!.volumeCopies > 1;
+    if (!isMirrored && service.template!.backup === undefined) return [];
     const targets = await unmountedTargets(service, lookup);
     return replicas.filter(({ release }) => release.service!.name === service.name)
-      .flatMap((replica) => targets.map((target) => slotVolumeName(slotIdOf(application, replica), target)));
+      .flatMap((replica) => targets.map((target) => slotVolumeName(slotIdOf(application, replica), target)))
+      .map((name) => ({ name, nodeId: volumeRecords.holders(name).at(0)?.nodeId, isMirrored }));
   }));
-  return names.flat().map((name) => ({ name, nodeId: volumeRecords.holders(name).at(0)?.nodeId }));
+  return volumes.flat();
 }
 
 /** Returns the paths that a service's image declares, and at which the service mounts nothing. */

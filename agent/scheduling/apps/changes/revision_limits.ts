@@ -1,6 +1,6 @@
 /** The limits that apply to a revision as a whole. A dry run checks them too. */
 
-import type { AppRevision, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRevision } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
 import { requireUpgraded } from "../../../cluster/state/core/upgrades.ts";
@@ -48,48 +48,52 @@ function withDigests(revision: AppRevision): AppRevision {
   return { ...revision, services };
 }
 
-interface VolumePlaces extends Pick<AppChangesOptions, "volumeRecords">, Pick<Plan, "volumeNodes"> {
+interface BackupCheck extends Pick<AppChangesOptions, "volumeRecords"> {
   application: string;
+  before: AppRevision | undefined;
+  /** Names of the volumes that the new replicas get because their images declare them. */
+  imageVolumes: readonly string[];
+  action: string;
+  isRollback?: boolean;
 }
 
 /**
- * Throws `invalid` if one node would have more volumes with periodic backups than it can back up together. An
- * application that is beyond the limit already can still change, unless that adds to the node's volumes. A
+ * Throws `invalid` if failovers or drains could give one node more volumes with periodic backups than it can back
+ * up together. An application that is beyond the limit already can still change, unless that adds volumes. A
  * rollback is always allowed, because a stored revision may be older than the limit.
  */
 export function requireBackupsFit(
   revision: AppRevision,
-  { before, action, isRollback, ...places }: VolumePlaces & {
-    before: AppRevision | undefined;
-    action: string;
-    isRollback?: boolean;
-  },
+  { application, before, volumeRecords, imageVolumes, action, isRollback }: BackupCheck,
 ): void {
   if (isRollback) return;
-  const earlier = backedUpVolumes(before, places);
-  for (const [node, { length }] of backedUpVolumes(revision, places)) {
-    if (length <= Math.max(MAX_BACKUP_VOLUMES, earlier.get(node)?.length ?? 0)) continue;
-    const reason =
-      `${node === undefined ? "one node" : `node "${node}"`} would back up ${length} of its volumes ` +
-      `together, and the limit is ${MAX_BACKUP_VOLUMES}; back up fewer services, place some on another node, ` +
-      "or split the application";
-    throw refusal(action, "invalid", reason);
-  }
+  const existing = volumeRecords.holders().map(({ name }) => name);
+  const count = mostOnOneNode(revision, { application, known: [...existing, ...imageVolumes] });
+  if (count <= MAX_BACKUP_VOLUMES || count <= mostOnOneNode(before, { application, known: existing })) return;
+  const reason = `one node may have to back up ${count} of its volumes together, and the limit is ` +
+    `${MAX_BACKUP_VOLUMES}; back up fewer services, or split the application`;
+  throw refusal(action, "invalid", reason);
 }
 
-/** Returns the volumes with periodic backups, by the name of the node that has them or is planned for them. */
-function backedUpVolumes(
+/**
+ * Returns how many volumes with periodic backups can gather on one node. Only the volumes of a replica that is
+ * tied to a node stay apart. `known` has volume names, among them those that the images declare.
+ */
+function mostOnOneNode(
   revision: AppRevision | undefined,
-  { application, volumeRecords, volumeNodes }: VolumePlaces,
-): Map<string | undefined, string[]> {
-  const nodes = new Map(volumeRecords.holders().map(({ name, nodeName }) => [name, nodeName]));
-  const declared = Map.groupBy(nodes.keys(), slotOfVolume);
+  { application, known }: { application: string; known: readonly string[] },
+): number {
+  const declared = Map.groupBy(known, slotOfVolume);
   const volumes = desiredReplicas(revision).flatMap((replica) => {
     const { template } = replica.node
       ? onNode(replica.release.service!, replica.node)
       : replica.release.service!;
     if (template!.backup === undefined) return [];
-    return [...requestedVolumes(template!), ...declared.get(slotIdOf(application, replica)) ?? []];
+    return [...requestedVolumes(template!), ...declared.get(slotIdOf(application, replica)) ?? []]
+      .map((name) => ({ name, node: template!.node }));
   });
-  return Map.groupBy(new Set(volumes), (name) => nodes.get(name) ?? volumeNodes[name]);
+  const byNode = Map.groupBy(volumes, ({ node }) => node);
+  const movable = byNode.get("") ?? [];
+  const counts = byNode.values().map((tied) => new Set([...movable, ...tied].map(({ name }) => name)).size);
+  return Math.max(0, ...counts);
 }

@@ -76,35 +76,36 @@ Deno.test("rule 8: a revision must fit into a record, also once its images are p
   requireStorable(sized(MAX_VALUE_BYTES - 500), { core, action });
 });
 
-Deno.test("rule 8: no change adds more backed-up volumes to a node than a backup takes", () => {
-  const withVolumes = (count: number, backup: object | undefined) =>
-    revisionOf(count, (at) => ({ backup, mounts: [{ type: "volume", source: `v${at}`, target: "/data" }] }));
-  const volumeRecords = fake<AppChangesOptions["volumeRecords"]>({ holders: () => [] });
-  const check = (
-    revision: AppRevision,
-    { before, nodes = 1, isRollback }: { before?: AppRevision; nodes?: number; isRollback?: boolean } = {},
-  ) => {
-    const volumeNodes = Object.fromEntries(
-      Array.from({ length: 64 }, (_, at) => [`v${at}`, `n${at % nodes}`]),
-    );
+Deno.test("rule 8: no change lets more backed-up volumes gather on a node than a backup takes", () => {
+  const withVolumes = (count: number, fieldsOf: (at: number) => object = () => ({ backup: {} })) =>
+    revisionOf(count, (at) => ({
+      mounts: [{ type: "volume", source: `v${at}`, target: "/data" }],
+      ...fieldsOf(at),
+    }));
+  const holders = Array.from({ length: 64 }, (_, at) => ({ name: `v${at}`, nodeName: `n${at % 2}` }));
+  const volumeRecords = fake<AppChangesOptions["volumeRecords"]>({ holders: () => holders });
+  const check = (revision: AppRevision, options: Partial<Parameters<typeof requireBackupsFit>[1]> = {}) =>
     requireBackupsFit(revision, {
       application: "shop",
-      before,
+      before: undefined,
       volumeRecords,
-      volumeNodes,
+      imageVolumes: [],
       action,
-      isRollback,
+      ...options,
     });
-  };
-  const tooMany = withVolumes(MAX_BACKUP_VOLUMES + 1, {});
-  const message = /node "n0" would back up 3\d of its volumes together, and the limit is 32/;
-  check(withVolumes(MAX_BACKUP_VOLUMES, {}));
+  const [full, tooMany] = [withVolumes(MAX_BACKUP_VOLUMES), withVolumes(MAX_BACKUP_VOLUMES + 1)];
+  const message = /one node may have to back up 3\d of its volumes together, and the limit is 32/;
+  check(full);
   assert.throws(() => check(tooMany), { message });
-  assert.throws(() => check(tooMany, { before: withVolumes(MAX_BACKUP_VOLUMES + 1, undefined) }), {
+  assert.throws(() => check(full, { before: full, imageVolumes: ["shop.s0..cache--1"] }), { message });
+  assert.throws(() => check(tooMany, { before: withVolumes(MAX_BACKUP_VOLUMES + 1, () => ({})) }), {
     message,
   });
-  check(tooMany, { nodes: 2 });
+  const tied = (movable: number) =>
+    withVolumes(2 * MAX_BACKUP_VOLUMES, (at) => ({ backup: {}, node: at < movable ? "" : `n${at % 2}` }));
+  check(tied(0));
+  assert.throws(() => check(tied(1)), { message });
   check(tooMany, { isRollback: true });
   check(tooMany, { before: tooMany });
-  assert.throws(() => check(withVolumes(MAX_BACKUP_VOLUMES + 2, {}), { before: tooMany }), { message });
+  assert.throws(() => check(withVolumes(MAX_BACKUP_VOLUMES + 2), { before: tooMany }), { message });
 });
