@@ -52,6 +52,6 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
   assert.deepEqual([count.probes, count.ports, count.evaluations], [1_000, 4_000, MAX_JUDGED / 1_000]);
   assert(count.looks < 50_000, `${count.looks}`);
   assert.deepEqual((await check.of("solo9999", signal)).findings.map(({ outcome }) => outcome), ["returns"]);
-  assert.equal(count.probes, 1_000, "one application needs no answer of all nodes");
+  assert.equal(count.probes, 1_001, "one workload needs only the node with the spare of its image");
   assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, 2 * MAX_SAMPLED_NODES]);
 });
