@@ -27,7 +27,7 @@ import { requireExternalVolumes } from "./external_volumes.ts";
 import { protectedImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
 import { downtimeWarnings } from "./downtime.ts";
-import { requireBackupsFit, requireStorable } from "./revision_limits.ts";
+import { requireBackupsFit, requirePartialStorable, requireStorable } from "./revision_limits.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
 
@@ -72,6 +72,10 @@ export class ChangeApplier {
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) await this.#place(draft, { plan, left, options });
       requireStorable(revision, { ...options, core });
+      // Nothing may prevent a repair or a rollback, which are the ways out of a failure.
+      if (!options.isRepair && !draft.asked.isRollback) {
+        requirePartialStorable(revision, { core, action: options.action, bases: draft.current?.bases ?? [] });
+      }
       const growth = store.growthOf(name, { key, value: revision }, contents);
       using capacity = await this.#options.garbage.reserve(name, growth, options);
       plan.warnings.push(...capacity.warnings);

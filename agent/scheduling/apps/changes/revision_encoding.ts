@@ -1,13 +1,19 @@
 /**
  * The bytes of a revision's record. A revision that fits is a plain `AppRevision`, which every release reads. A
- * larger one is a `CompactRevision`, which has each variable once, however many services share it.
+ * larger one is a `CompactRevision`, which has each variable once, however many services share it. In its
+ * `outdated` maps, a definition without a name repeats the definition of the preceding workload id.
  *
  * @module
  */
 import { Buffer } from "node:buffer";
-import { clone, create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { clone, create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type AppRevision, AppRevisionSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type AppRevision,
+  AppRevisionSchema,
+  type ServiceRelease,
+  ServiceSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CompactRevisionSchema } from "../../../../proto/gen/hypercore/v1/compact_revision_pb.ts";
 import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
 import { raisedLimitIn } from "../../../cluster/state/raised_limits.ts";
@@ -21,8 +27,12 @@ const COMPACT_MARK = 0;
 /** Encodes a revision. The result can still be too large for a record. */
 export function encodeRevision(revision: AppRevision): Uint8Array {
   const plain = toBinary(AppRevisionSchema, revision);
-  if (plain.length <= MAX_VALUE_BYTES) return plain;
-  const bare = clone(AppRevisionSchema, revision);
+  return plain.length <= MAX_VALUE_BYTES ? plain : encodeCompact(revision);
+}
+
+/** Encodes a revision in the compact form, whatever its size. */
+export function encodeCompact(revision: AppRevision): Uint8Array {
+  const bare = clone(AppRevisionSchema, { ...revision, services: revision.services.map(withoutRepeats) });
   const positions = new Map<string, number>();
   const positionOf = (variable: string): number => {
     if (!positions.has(variable)) positions.set(variable, positions.size);
@@ -49,7 +59,22 @@ export function decodeRevision(bytes: Uint8Array): AppRevision {
     }
     template.env = indexes.map((index) => variables[index]);
   }
+  for (const { outdated } of revision.services) {
+    const ids = Object.keys(outdated).sort();
+    for (const [at, id] of ids.entries()) {
+      if (at > 0 && outdated[id].name === "") outdated[id] = outdated[ids[at - 1]];
+    }
+  }
   return revision;
+}
+
+function withoutRepeats(release: ServiceRelease): ServiceRelease {
+  const { outdated } = release;
+  const entries = Object.keys(outdated).sort().map((id, at, ids) => {
+    const isRepeat = at > 0 && equals(ServiceSchema, outdated[id], outdated[ids[at - 1]]);
+    return [id, isRepeat ? create(ServiceSchema) : outdated[id]];
+  });
+  return { ...release, outdated: Object.fromEntries(entries) };
 }
 
 /**

@@ -1,6 +1,13 @@
 /** The limits that apply to a revision as a whole. A dry run checks them too. */
 
-import type { AppRevision } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { toBinary } from "@bufbuild/protobuf";
+import {
+  type AppRevision,
+  AppRevisionSchema,
+  type ServiceRelease,
+  ServiceReleaseSchema,
+  ServiceSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { MAX_VALUE_BYTES } from "../../../cluster/records/core/limits.ts";
 import { requireUpgraded } from "../../../cluster/state/core/upgrades.ts";
@@ -9,12 +16,14 @@ import { MAX_BACKUP_VOLUMES } from "../../../spec/backup_plan.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { refusal } from "../check_application.ts";
 import { onNode } from "../core/global_services.ts";
-import { encodeRevision, raisedLimitInRevision } from "./revision_encoding.ts";
+import { encodeCompact, encodeRevision, raisedLimitInRevision } from "./revision_encoding.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { AppChangesOptions } from "./types.ts";
 
 /** Has the length of the digests that a rollout adds to its revision. */
 const SOME_DIGEST = `sha256:${"0".repeat(64)}`;
+/** Upper bound of the bytes that protobuf's tags and lengths add to an entry of a list or map. */
+const FRAMING_BYTES = 16;
 
 /**
  * Throws `invalid` if a revision does not fit into a record, and `precondition` if a member's release could
@@ -34,6 +43,74 @@ export function requireStorable(
   }
   const feature = isRepair ? undefined : raisedLimitInRevision(bytes);
   if (feature !== undefined) requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
+}
+
+/**
+ * Throws like {@linkcode requireStorable} for the largest partial revision that a failure of this update could
+ * leave (core/partial_revision.ts). The controller cannot reject that revision, because its replicas already
+ * run. `bases` are the revisions whose services may stay.
+ */
+export function requirePartialStorable(
+  revision: AppRevision,
+  { core, action, bases }: Pick<AppChangesOptions, "core"> & {
+    action: string;
+    bases: readonly AppRevision[];
+  },
+): void {
+  if (bases.length === 0) return;
+  const versions = possibleReleases(withDigests(revision), bases.map(withDigests));
+  const rest = { ...revision, backup: revision.backup ?? bases.at(-1)!.backup, services: [] };
+  const plainBytes = versions.reduce(
+    (sum, releases) => sum + Math.max(...releases.map(plainBytesOf)),
+    toBinary(AppRevisionSchema, rest).length + FRAMING_BYTES,
+  );
+  if (plainBytes <= MAX_VALUE_BYTES) return;
+  const { length } = encodeCompact({ ...rest, services: versions.flat() });
+  if (length > MAX_VALUE_BYTES) {
+    const reason =
+      `if the update fails, old and new definitions of its services are stored together; they have ` +
+      `${Math.ceil(length / 1024)} KiB, and the limit is ${
+        MAX_VALUE_BYTES / 1024
+      } KiB; change fewer services ` +
+      "at a time, or move long variables, labels and commands into secrets or files";
+    throw refusal(action, "invalid", reason);
+  }
+  const feature = `an update whose old and new replicas have more than ${
+    MAX_VALUE_BYTES / 1024
+  } KiB of definitions`;
+  requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
+}
+
+/** Returns, for each service, the releases of which a partial revision has at most one, each at its largest. */
+function possibleReleases(revision: AppRevision, bases: readonly AppRevision[]): ServiceRelease[][] {
+  const nameOf = ({ service }: ServiceRelease) => service!.name;
+  const earlier = Map.groupBy(bases.flatMap(({ services }) => services), nameOf);
+  const updated = revision.services.map((release) => {
+    const olds = earlier.get(nameOf(release)) ?? [];
+    earlier.delete(nameOf(release));
+    const ids = new Set(release.replicaIds);
+    const replaced = olds.flatMap(({ replicaIds, outdated, service }) =>
+      replicaIds.filter((id) => !ids.has(id)).map((id) => [id, outdated[id] ?? service!])
+    );
+    if (replaced.length === 0 && olds.every((old) => plainBytesOf(old) <= plainBytesOf(release))) {
+      return [release];
+    }
+    // An old replica stays in the new release only beside a new replica.
+    const outdated = { ...release.outdated, ...ids.size > 1 ? Object.fromEntries(replaced) : {} };
+    const hostnames = Object.assign({}, ...olds.map((old) => old.hostnames), release.hostnames);
+    return [{ ...release, outdated, hostnames }, ...olds];
+  });
+  return [...updated, ...earlier.values()];
+}
+
+/** Returns an upper bound of a release's size in a plain revision. Encodes a definition that replicas share once. */
+function plainBytesOf(release: ServiceRelease): number {
+  let bytes = toBinary(ServiceReleaseSchema, { ...release, outdated: {} }).length + FRAMING_BYTES;
+  for (const [service, entries] of Map.groupBy(Object.entries(release.outdated), ([, service]) => service)) {
+    const { length } = toBinary(ServiceSchema, service);
+    for (const [id] of entries) bytes += id.length + length + FRAMING_BYTES;
+  }
+  return bytes;
 }
 
 function withDigests(revision: AppRevision): AppRevision {

@@ -7,7 +7,7 @@ import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { MAX_BACKUP_VOLUMES } from "../../../spec/backup_plan.ts";
 import { decodeRevision, encodeRevision } from "./revision_encoding.ts";
-import { requireBackupsFit, requireStorable } from "./revision_limits.ts";
+import { requireBackupsFit, requirePartialStorable, requireStorable } from "./revision_limits.ts";
 import type { AppChangesOptions } from "./types.ts";
 
 const SHARED = Array.from({ length: 200 }, (_, at) => `V${at}=${"x".repeat(75)}`);
@@ -74,6 +74,46 @@ Deno.test("rule 8: a revision must fit into a record, also once its images are p
     message: /limit is 512 KiB/,
   });
   requireStorable(sized(MAX_VALUE_BYTES - 500), { core, action });
+});
+
+/** Returns a revision whose services have `replicas` each, with ids that begin with `prefix`. */
+function withIds(revision: AppRevision, prefix: string, replicas = 1): AppRevision {
+  for (const [at, release] of revision.services.entries()) {
+    release.replicaIds = Array.from({ length: replicas }, (_, each) => `${prefix}${at}-${each}`);
+  }
+  return revision;
+}
+
+Deno.test("an update is rejected if the partial revision of its failure could exceed a record", () => {
+  const large = (prefix: string, first: number) =>
+    withIds(revisionOf(8, (at) => ({ args: at % 2 === first ? ["x".repeat(100_000)] : [] })), prefix);
+  const options = { core: coreWith("2"), action, bases: [large("old", 0)] };
+  requireStorable(large("new", 1), options);
+  assert.throws(() => requirePartialStorable(large("new", 1), options), {
+    code: "invalid",
+    message: /if the update fails, .* the limit is 512 KiB; change fewer services/,
+  });
+  requirePartialStorable(large("new", 0), { ...options, core: coreWith("1") });
+});
+
+Deno.test("an update whose partial revision could be compact waits until all members are upgraded", () => {
+  const replicated = (prefix: string) =>
+    withIds(revisionOf(1, () => ({ env: SHARED, args: ["x".repeat(20_000)] })), prefix, 40);
+  const [before, after] = [replicated("old"), replicated("new")];
+  const options = { core: coreWith("1"), action, bases: [before] };
+  assert.throws(() => requirePartialStorable(after, options), {
+    code: "precondition",
+    message: /upgrade n2$/,
+  });
+  requirePartialStorable(replicated("old"), options);
+  requirePartialStorable(after, { ...options, core: coreWith("2") });
+
+  const [{ replicaIds, service }] = before.services;
+  after.services[0].outdated = Object.fromEntries(replicaIds.map((id) => [id, service!]));
+  after.services[0].outdated["old0-2"] = { ...service!, replicas: 7 };
+  const bytes = encodeRevision(after);
+  assert.ok(bytes.length <= MAX_VALUE_BYTES);
+  assert.ok(equals(AppRevisionSchema, decodeRevision(bytes), after));
 });
 
 Deno.test("rule 8: no change lets more backed-up volumes gather on a node than a backup takes", () => {
