@@ -61,6 +61,22 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
     assert.equal(await after(apps.rollback({ application })), "1");
     assert.equal(await after(deploy()), "1");
   });
+  await t.step("an update starts services whose images could not be pulled", async () => {
+    for (const { engine } of nodes) engine.images = new Set([imageRef]);
+    const template = { imageRef: "gone:1", memory: 64, health: { test: ["CMD", "true"] } };
+    const services = ["a", "b"].map((name) => ({ name, template }));
+    const problem = async (events: AsyncIterable<RolloutEvent>) => {
+      const { event } = (await Array.fromAsync(events)).at(-1)!;
+      assert(event.case === "outcome");
+      return event.value.problem;
+    };
+    assert.match(await problem(apps.deploy({ application: { name: "blog", services } })), /gone:1/);
+    assert.match(await problem(apps.update({ id: "blog/a", imageRef })), /gone:1/);
+    assert.equal(await problem(apps.update({ id: "blog/b", imageRef })), "");
+    await assert.rejects(problem(apps.update({ id: "blog/c", imageRef })), /Cannot find workload/);
+    await Array.fromAsync(apps.remove({ application: "blog" }));
+    for (const { engine } of nodes) engine.images = undefined;
+  });
   await t.step("the pull policy decides whether a deploy asks", async () => {
     latest = 3;
     assert.equal(

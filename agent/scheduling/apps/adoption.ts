@@ -16,6 +16,7 @@ import type { RequestFinder } from "../placement/request_finder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
+import { parseServiceName } from "../../spec/replica_name.ts";
 import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
 import { contentKeyAfter } from "./changes/content_names.ts";
 import type { AppLocks } from "./app_locks.ts";
@@ -60,6 +61,9 @@ export class Adoption {
     },
   ): Promise<{ application: string; service: string }> {
     parseImage(imageRef);
+    // A service has no replica if its image could not be pulled, and then needs an update most.
+    const named = parseServiceName(idOrName);
+    if (named !== undefined && named.slot === undefined && this.#isDeployed(named)) return named;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (this.#options.view.isSchedule(idOrName)) {
@@ -84,6 +88,10 @@ export class Adoption {
       await lock.release(nodeId);
     }
     return { application: name, service: name };
+  }
+
+  #isDeployed({ application, service }: { application: string; service: string }): boolean {
+    return this.#options.store.desiredReleases(application).some((each) => each.service!.name === service);
   }
 
   #refusal(request: VmSpawnRequest): string | undefined {
