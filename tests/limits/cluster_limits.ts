@@ -17,7 +17,7 @@ import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "../../agent/sched
 import { MAX_SCHEDULES } from "../../agent/scheduling/cron/schedule_service.ts";
 import { MAX_OUTPUT_BYTES } from "../../agent/scheduling/forwarding/exec_sync.ts";
 import { MAX_HOST_PORTS, MAX_PORTS, MAX_WORKLOADS } from "../../agent/spec/limits.ts";
-import { MAX_LOADED_IMAGES } from "../../agent/storage/images/image_records.ts";
+import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES } from "../../agent/storage/images/image_records.ts";
 import { MAX_SCOPE_IMAGES } from "../../agent/storage/images/scoped_images.ts";
 import { MAX_ROTATIONS } from "../../agent/trust/beacon/identity.ts";
 import { MAX_STOPPED_LOG_BYTES } from "../../agent/trust/proof/log.ts";
@@ -211,7 +211,8 @@ export const CLUSTER_LIMITS: Limit[] = [
       })[0];
     },
   }),
-  { what: "names of built and pushed images", value: MAX_LOADED_IMAGES },
+  { what: "names of built images", value: MAX_BUILT_IMAGES },
+  { what: "names of other images that were pushed or loaded", value: MAX_LOADED_IMAGES },
   { what: "domains with a certificate", value: MAX_SECURED_DOMAINS },
 ];
 

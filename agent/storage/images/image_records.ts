@@ -9,10 +9,15 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 
 const IMAGE_PREFIX = "image/";
 /**
- * Maximum number of records for images that were loaded from archives. Beyond this, the oldest records are
- * deleted.
+ * Maximum number of records for images that were loaded from archives, without the built ones. Beyond this,
+ * the oldest records are deleted. Release 0.5.0 counts the built ones too.
  */
 export const MAX_LOADED_IMAGES = 1_000;
+/**
+ * Maximum number of records for built images, which tokens with a scope can add. Beyond this, the oldest
+ * records are deleted.
+ */
+export const MAX_BUILT_IMAGES = 16_384;
 
 /** Record of an image that was loaded from an archive: its name, its digest, and the node on which it was loaded. */
 export type LoadedImage = Omit<ImageRecord, "$typeName" | "rolledBackIn"> & { rolledBackIn?: string[] };
@@ -76,8 +81,11 @@ export class ImageRecords {
     const key = imageKeyOf(image.name);
     await this.#records.put(key, toBinary(ImageRecordSchema, create(ImageRecordSchema, image)));
     const others = this.#records.list(IMAGE_PREFIX).filter((record) => record.key !== key);
-    const oldestFirst = others.sort((a, b) => a.atMs - b.atMs);
-    for (const old of oldestFirst.slice(0, Math.max(0, others.length + 1 - MAX_LOADED_IMAGES))) {
+    const limit = isBuilt(image.name) ? MAX_BUILT_IMAGES : MAX_LOADED_IMAGES;
+    if (others.length < limit) return;
+    const oldestFirst = others.filter((record) => isBuilt(this.#decode(record)!.name) === isBuilt(image.name))
+      .sort((a, b) => a.atMs - b.atMs);
+    for (const old of oldestFirst.slice(0, Math.max(0, oldestFirst.length + 1 - limit))) {
       await this.#records.remove(old.key);
     }
   }

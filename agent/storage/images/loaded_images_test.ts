@@ -76,9 +76,17 @@ Deno.test("rule 8: the number of loaded images that all nodes know is limited", 
   let nowMs = 1;
   await using store = await memoryStore({ nowMs: () => nowMs++ });
   const records = new ImageRecords(store);
+  const build = (name: string) =>
+    records.put({ name: `hypercore.internal/shop/${name}:latest`, digest: "d", nodeId: "a", nodeName: "a" });
+  await build("first");
   for (let i = 0; i <= MAX_LOADED_IMAGES; i++) {
     await records.put({ name: `web:${i}`, digest: "d", nodeId: "a", nodeName: "a" });
   }
+  await build("last");
   assert.equal(records.get("web:0"), undefined);
-  assert.deepEqual([records.get("web:1")?.name, store.list("image/").length], ["web:1", MAX_LOADED_IMAGES]);
+  assert.ok(records.get("hypercore.internal/shop/first"), "built images have a limit of their own");
+  assert.deepEqual([records.get("web:1")?.name, store.list("image/").length], [
+    "web:1",
+    MAX_LOADED_IMAGES + 2,
+  ]);
 });

@@ -114,6 +114,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     shared,
     images,
     imageRecords,
+    core,
     engine,
     diskReserve,
     reclaim: garbage.reclaim,

@@ -6,12 +6,15 @@
  */
 import type { DiskLevel, Reclaim } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
+import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/state/core/upgrades.ts";
+import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
 import { denied, exampleName, type Scope } from "../../rpc/scope.ts";
 import { builtImage, ownerOfImage } from "./built_images.ts";
-import { type ImageRecords, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
+import { type ImageRecords, MAX_BUILT_IMAGES, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 import type { Image } from "../../../runtime/image/mod.ts";
@@ -32,6 +35,7 @@ export interface ScopedImagesOptions {
   shared: Pick<SharedImages, "load" | "list">;
   images: Pick<Images, "layersOf">;
   imageRecords: Pick<ImageRecords, "list">;
+  core: Pick<ClusterCore, "nodes" | "isMember">;
   engine: Pick<ContainerEngine, "diskLevels">;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
@@ -110,15 +114,24 @@ export class ScopedImages {
 
   /**
    * Throws `exhausted` if the token's scope or the cluster already has the maximum number of named images. A
-   * further name would push out the record of another application's image.
+   * further name would push out the record of another application's image. Throws `precondition` if a
+   * member with release 0.5.0 would push one out.
    */
   #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();
     const own = ownNames(all, scope);
-    if (own.includes(name) || (own.length < MAX_SCOPE_IMAGES && all.length < MAX_LOADED_IMAGES)) return;
+    if (own.includes(name)) return;
+    if (own.length < MAX_SCOPE_IMAGES && all.filter(({ name }) => isBuilt(name)).length < MAX_BUILT_IMAGES) {
+      if (all.length < MAX_LOADED_IMAGES) return;
+      return requireUpgraded(this.#options.core, {
+        action: `load image "${name}"`,
+        feature: `a cluster with more than ${MAX_LOADED_IMAGES} image names`,
+        level: RAISED_LIMITS_LEVEL,
+      });
+    }
     const reason = own.length >= MAX_SCOPE_IMAGES
       ? `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`
-      : `the cluster has ${MAX_LOADED_IMAGES} loaded images already`;
+      : `the cluster has ${MAX_BUILT_IMAGES} built images already`;
     throw new RuntimeError(
       "exhausted",
       `Cannot load image "${name}": ${reason}; delete unused ones with "hypercore image remove"`,
@@ -145,8 +158,9 @@ export class ScopedImages {
 export function requireBuiltImage(text: string, scope: ImageScope): string {
   const reference = text === "" ? undefined : parseReference(text);
   const [application, service] = reference?.repository.split("/") ?? [];
-  const isBuilt = service !== undefined && reference!.name === `${builtImage(application, service)}:latest`;
-  if (isBuilt && scope.covers(application)) return reference!.name;
+  const isOfService = service !== undefined &&
+    reference!.name === `${builtImage(application, service)}:latest`;
+  if (isOfService && scope.covers(application)) return reference!.name;
   throw denied(
     "load image",
     text,

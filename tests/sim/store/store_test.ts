@@ -10,7 +10,7 @@ import { MAX_SECURED_DOMAINS } from "../../../agent/network/certificates/domain_
 import { MAX_APPLICATIONS, MAX_REVISIONS } from "../../../agent/scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../../agent/scheduling/cron/schedule_service.ts";
 import { WARNING_SHARE } from "../../../agent/spec/limits.ts";
-import { MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
+import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES } from "../../../agent/storage/images/image_records.ts";
 import { StoreMember } from "./member.ts";
 import { SAMPLES } from "./samples.ts";
 import { applicationOf, fileOf, runStoreScenario } from "./scenario.ts";
@@ -47,7 +47,7 @@ Deno.test("the maxima of all features fit into the record store together", async
     schedule: MAX_SCHEDULES,
     apiToken: MAX_API_TOKENS,
     registry: MAX_REGISTRIES,
-    image: MAX_LOADED_IMAGES,
+    image: MAX_LOADED_IMAGES + MAX_BUILT_IMAGES,
     volume: PROMISED.volumes,
     request: PROMISED.requests,
   };
