@@ -15,9 +15,9 @@ import { PacedConnections } from "./paced_connections.ts";
  */
 export const MAX_SOCKET_CONNECTIONS = 512;
 /** Maximum number of unanswered requests on one connection. With more, the connection is closed. */
-const MAX_PIPELINED = 4;
+export const MAX_PIPELINED = 4;
 /** Maximum size of a request's URL and headers, in bytes. */
-const MAX_HEADER_BYTES = 16 << 10;
+export const MAX_HEADER_BYTES = 16 << 10;
 /** Time within which a client must send a whole request, in milliseconds. */
 const REQUEST_TIMEOUT_MS = 10_000;
 

@@ -13,6 +13,7 @@ import { MAX_SECRET_BYTES, MAX_SECRETS } from "../../agent/cluster/secrets/secre
 import { MAX_API_TOKENS } from "../../agent/cluster/secrets/token_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../agent/network/certificates/domain_routes.ts";
 import { MAX_EVENT_FILE_BYTES, MAX_INCIDENTS } from "../../agent/operations/history/core/limits.ts";
+import { MAX_SERVICES as MAX_COUNTED_SERVICES } from "../../agent/proxy/telemetry/service_requests.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "../../agent/scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../agent/scheduling/cron/schedule_service.ts";
 import { MAX_OUTPUT_BYTES } from "../../agent/scheduling/forwarding/exec_sync.ts";
@@ -23,8 +24,13 @@ import { MAX_ROTATIONS } from "../../agent/trust/beacon/identity.ts";
 import { MAX_STOPPED_LOG_BYTES } from "../../agent/trust/proof/log.ts";
 import { MAX_NAMES_PER_DAY } from "../../agent/trust/usage/ledger.ts";
 import { MAX_USAGE_BYTES } from "../../agent/trust/usage/store.ts";
-import { MAX_SOCKET_CONNECTIONS } from "../../runtime/files/docker_sockets.ts";
+import {
+  MAX_HEADER_BYTES,
+  MAX_PIPELINED,
+  MAX_SOCKET_CONNECTIONS,
+} from "../../runtime/files/docker_sockets.ts";
 import { MAX_FILE_BYTES } from "../../runtime/files/file_access.ts";
+import { MAX_DETACHED_EXECS, MAX_EXECS } from "../../runtime/io/execs.ts";
 import { MAX_ENDED_LOG_BYTES, MAX_ENDED_LOGS } from "../../runtime/io/log_retention.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { type Call, deployments, type Input, type Limit, service, times } from "./limit.ts";
@@ -234,6 +240,11 @@ export const NODE_LIMITS: Limit[] = [
   { what: "a file of `GET` and `PUT /files`", value: MAX_FILE_BYTES, unit: "bytes" },
   { what: "output of a command that the API waits for", value: MAX_OUTPUT_BYTES, unit: "bytes" },
   { what: "connections of a container to Docker's socket", value: MAX_SOCKET_CONNECTIONS },
+  { what: "unanswered requests on such a connection", value: MAX_PIPELINED },
+  { what: "URL and headers of such a request", value: MAX_HEADER_BYTES, unit: "bytes" },
+  { what: "commands that `exec` runs at a time", value: MAX_EXECS },
+  { what: "detached commands in one container", value: MAX_DETACHED_EXECS },
+  { what: "services with metrics of their requests", value: MAX_COUNTED_SERVICES },
   { what: "rotations of its identity", value: MAX_ROTATIONS },
   { what: "logs of removed containers", value: MAX_ENDED_LOGS },
   { what: "size of these logs", value: MAX_ENDED_LOG_BYTES, unit: "bytes" },

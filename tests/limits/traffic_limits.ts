@@ -1,0 +1,39 @@
+/** The limits of the traffic that a node serves for workloads, and of reading their logs. */
+
+import { MAX_LINE_LENGTH } from "../../agent/api/dashboard/pages/log_lines.ts";
+import { MAX_CONTAINER_DNS_CONNECTIONS, MAX_CONTAINER_QUERIES } from "../../agent/proxy/dns/dns_server.ts";
+import { MAX_QUERY_RATE } from "../../agent/proxy/dns/query_pacer.ts";
+import { DEFAULT_LIMITS } from "../../agent/proxy/limits.ts";
+import { MAX_UDP_CLIENTS } from "../../agent/proxy/relay/udp_ports.ts";
+import { MAX_LOG_NAMES } from "../../agent/scheduling/logs/selection.ts";
+import { MAX_SEARCH_LENGTH } from "../../runtime/lib/wording/log_text.ts";
+import { MAX_QUERY_PACKETS } from "../../runtime/network/egress/packet_rates.ts";
+import type { Limit } from "./limit.ts";
+
+export const PROXY_LIMITS: Limit[] = [
+  {
+    what: "a URL, with its method and HTTP version",
+    value: DEFAULT_LIMITS.maxRequestLineBytes,
+    unit: "bytes",
+  },
+  {
+    what: "a request's URL and headers, and a response's headers",
+    value: DEFAULT_LIMITS.maxHeadBytes,
+    unit: "bytes",
+  },
+  { what: "headers of a request, and of a response", value: DEFAULT_LIMITS.maxHeaders },
+  { what: "clients of a relayed UDP socket", value: MAX_UDP_CLIENTS },
+];
+
+export const DNS_LIMITS: Limit[] = [
+  { what: "queries of a workload per second", value: MAX_QUERY_RATE },
+  { what: "packets of a workload per second", value: MAX_QUERY_PACKETS.perSecond },
+  { what: "open queries of a workload, and as many forwarded ones", value: MAX_CONTAINER_QUERIES },
+  { what: "TCP connections of a workload", value: MAX_CONTAINER_DNS_CONNECTIONS },
+];
+
+export const LOG_LIMITS: Limit[] = [
+  { what: "names whose logs are read together", value: MAX_LOG_NAMES },
+  { what: "characters of a search", value: MAX_SEARCH_LENGTH },
+  { what: "characters of a line in the dashboard", value: MAX_LINE_LENGTH },
+];
