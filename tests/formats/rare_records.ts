@@ -13,7 +13,8 @@ import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { UnfinishedPurges } from "../../agent/operations/purge/unfinished_purges.ts";
-import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { AppStore, REVISION } from "../../agent/scheduling/apps/app_store.ts";
+import { encodeCompact } from "../../agent/scheduling/apps/changes/revision_encoding.ts";
 import { ImageVersionRecords } from "../../agent/scheduling/apps/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import {
@@ -35,7 +36,7 @@ import { HomeGroupSchema, HomeNodeSchema } from "../../proto/gen/hypercore/v1/ho
 import { Closure } from "../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { silentLog as log } from "../../runtime/lib/log.ts";
 import { fake } from "../support/fake.ts";
-import { AT_MS, DIGEST, enrolledIn, GONE_ID, LEFT_ID, READER } from "./sample_values.ts";
+import { AT_MS, COMPACT_REVISION, DIGEST, enrolledIn, GONE_ID, LEFT_ID, READER } from "./sample_values.ts";
 
 /**
  * Adds the records that a cluster in one process does not write, because they need other machines, servers, real paths or much time.
@@ -48,6 +49,8 @@ export async function addRareRecords(records: RecordStore, nodeId: string): Prom
   await addImages(records, nodeId);
   await addDirectories(records, nodeId);
   await addOperations(records);
+  const { application, key, value } = COMPACT_REVISION;
+  await records.put(`${REVISION}${application}/${key}`, encodeCompact(value), { isSecret: true });
 }
 
 async function addMembers(records: RecordStore, nodeId: string): Promise<void> {

@@ -33,6 +33,7 @@ import { formatRefusal } from "../../runtime/lib/formats.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { journalFrom } from "./journal_text.ts";
 import { RECORD_CHECKS, registerIn } from "./record_checks.ts";
+import { COMPACT_REVISION } from "./sample_values.ts";
 import { storedFields, storedMessages } from "./stored_fields.ts";
 
 const HERE = fileURLToPath(new URL(".", import.meta.url));
@@ -133,6 +134,13 @@ for (const release of RELEASES) {
     const { api, token } = findContext(contexts, contexts.current!);
     assert.equal(api, "https://shop.example.com:8000");
     has(new ApiTokens(await openRecords(release)).principalOf(token!), { name: "pipeline", role: "operate" });
+  });
+}
+
+for (const release of RELEASES.filter((each) => !["0.4.0", "0.5.0"].includes(each))) {
+  Deno.test(`a compact revision of ${release} is read whole`, async () => {
+    const { application, key, value } = COMPACT_REVISION;
+    assert.deepEqual(new AppStore(await openRecords(release)).revision(application, key), value);
   });
 }
 
