@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 
@@ -70,10 +71,19 @@ Deno.test("a scheduled job runs at most once per due time, also in a partition",
 
   await checkAt(startMs + HOUR_MS - 1);
   assert.deepEqual(await runs(), []);
+  const forward = ["port-forward", "backup", ":80", "--api", `127.0.0.1:${n1.running.apiAddress.port}`];
+  assert.match((await runCli(forward)).err, /Cannot forward to "backup": the schedule has no run/);
   await checkAt(startMs + HOUR_MS + 30 * SECOND_MS);
   await checkAt(startMs + HOUR_MS + 40 * SECOND_MS);
   const [first, ...others] = await runs();
   assert.deepEqual(others, []);
+  await until("n1 lists the run", async () => (await list(n1)).some(({ id }) => id === first.id));
+  let interrupt = () => {};
+  const forwarded = await runCli(forward, {
+    onListen: (_, raise) => interrupt = raise,
+    onOut: () => interrupt(),
+  });
+  assert.match(forwarded.out, /-> backup:80/);
 
   await checkAt(startMs + 2 * HOUR_MS + 30 * SECOND_MS);
   await until(

@@ -95,6 +95,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
     clientApis: [clientApi(ScheduleService, {
       methods: scheduleService({
         schedules,
+        core,
         lockName,
         pinIfPrivileged,
         checkSharing,

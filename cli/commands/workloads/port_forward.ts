@@ -1,5 +1,7 @@
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -32,7 +34,7 @@ export async function portForward(
   const pairs = given.ports.map(parsePortPair);
   const id = requireId(await resolveName(given.id, { options, io }));
   const api = connectApi(options, io);
-  await api.client(WorkloadService).inspect({ id }).catch(api.failure(`Cannot forward to "${id}"`));
+  await requireWorkload(id, api);
   using interrupt = untilInterrupted(io);
   const { signal } = interrupt;
   using opened = new DisposableStack();
@@ -41,6 +43,20 @@ export async function portForward(
   await io.out(pairs.map(({ port }, i) => `127.0.0.1:${listeners[i].addr.port} -> ${id}:${port}\n`).join(""));
   await Promise.all(pairs.map(({ port }, i) => serve(listeners[i], { id, port, api, io, signal })));
   return exitCode.interrupted;
+}
+
+/** Throws unless `id` is a workload, or a schedule that has a run. */
+async function requireWorkload(id: string, api: Api): Promise<void> {
+  const action = `Cannot forward to "${id}"`;
+  const { workload } = await api.client(WorkloadService).inspect({ id }).catch(api.failure(action));
+  if (workload?.schedule === undefined) return;
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const listed = states.flatMap(({ workloads }) => workloads);
+  if (listed.some(({ sourceRequest }) => sourceRequest?.job?.scheduleId === workload.id)) return;
+  throw new CommandError(
+    `${action}: the schedule has no run; "${commandLine`hypercore list ${id}`}" shows when the next one is due`,
+    exitCode.failed,
+  );
 }
 
 async function serve(listener: Deno.TcpListener, destination: Destination): Promise<void> {
