@@ -24,7 +24,7 @@ import { checkoutCommand } from "../../spec/advice.ts";
 import { pinnedDirectories } from "../../spec/directories.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
-import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { volumeKeyOf, type VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withBackup } from "./coordinator.ts";
 import { MissingImages, type MissingImagesOptions } from "./missing_images.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
@@ -57,7 +57,7 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
   dir: string;
   apps: AppStore;
   urls: Pick<AppUrls, "of">;
-  core: Pick<ClusterCore, "list" | "find" | "nodes" | "isMember" | "unreachable">;
+  core: Pick<ClusterCore, "list" | "find" | "nodes" | "isMember" | "isStopped" | "unreachable">;
   images: SavedImagesOptions["images"] & AwaitImagesOptions["images"] & MissingImagesOptions["images"];
   network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
@@ -89,6 +89,8 @@ export interface RecoverOptions {
 
 /** The state of one recovery of a cluster from an offsite backup. */
 interface Run extends Omit<RecoverOptions, "imageDecision"> {
+  /** Whether an earlier call has begun this recovery. */
+  isContinued: boolean;
   missing: MissingImages;
   repository: TargetRepository;
   snapshots: readonly Snapshot[];
@@ -181,7 +183,19 @@ export class Recovery {
     const warnings = saved.problems.map((problem) => `the backup was incomplete: ${problem}`);
     const outcome = create(RecoverOutcomeSchema, { atMs: saved.atMs, warnings });
     const { isReadOnly, missing, onStep, signal } = options;
-    const run = { isReadOnly, missing, onStep, signal, repository, snapshots, backup, saved, outcome };
+    const isContinued = resumed !== undefined;
+    const run = {
+      isContinued,
+      isReadOnly,
+      missing,
+      onStep,
+      signal,
+      repository,
+      snapshots,
+      backup,
+      saved,
+      outcome,
+    };
     options.onStep(
       `${resumed ? "continuing with" : "found"} the backup of ${new Date(backup.atMs).toISOString()}`,
     );
@@ -189,7 +203,7 @@ export class Recovery {
       options.onStep(`downloading image ${image.names.at(0) ?? image.digest}`);
       await downloadImage(image, repository);
     }
-    let hasChanged = resumed !== undefined;
+    let hasChanged = isContinued;
     try {
       await this.#options.volumes.restores.recover(await this.#volumes(run), async () => {
         scope.signal.throwIfAborted();
@@ -210,10 +224,11 @@ export class Recovery {
 
   /**
    * Returns the volumes in the offsite backup that are still to be recovered, because the cluster does not
-   * have them yet.
+   * have them yet. Leaves out the volumes that were removed after the recovery began.
    */
-  async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
-    const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
+  async #volumes({ isContinued, saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
+    const { volumeRecords, offsiteRecords } = this.#options;
+    const present = new Set(volumeRecords.holders().map(({ id }) => id));
     const volumes: RecoveredVolume[] = [];
     const setAside: RecoveredVolume[] = [];
     for (
@@ -221,6 +236,13 @@ export class Recovery {
         saved.volumes,
       )
     ) {
+      if (isContinued && !present.has(id) && offsiteRecords.isChangedSinceRecovery(volumeKeyOf(id))) {
+        outcome.warnings.push(
+          `volume "${name}" is not restored again, because it was removed after the recovery began; ` +
+            "its data stays in the target until this backup expires",
+        );
+        continue;
+      }
       if (snapshot !== "") outcome.volumesAtMs[name] = volume.atMs;
       else {outcome.problems.push(
           `volume "${name}" was never backed up; "volume remove --lost" discards its data, so that an empty volume can take its place`,
@@ -314,8 +336,13 @@ export class Recovery {
     return applications;
   }
 
-  async #start(id: string, saved: VmSpawnRequest, { missing, outcome, onStep }: Run): Promise<void> {
+  async #start(
+    id: string,
+    saved: VmSpawnRequest,
+    { isContinued, missing, outcome, onStep }: Run,
+  ): Promise<void> {
     const { core, placer, signal } = this.#options;
+    if (isContinued && core.isStopped(id)) return;
     const name = saved.name || id;
     const request = core.find(id).kind === "found" ? saved : await missing.ofWorkload(name, saved);
     if (request === undefined) return;

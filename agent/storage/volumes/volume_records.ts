@@ -12,6 +12,11 @@ import type { VoteStore } from "./vote_store.ts";
 const PREFIX = "volume/";
 const ID = /^[0-9a-f]{16}$/;
 
+/** Returns the key of the record that publishes a volume's state. */
+export function volumeKeyOf(id: string): string {
+  return `${PREFIX}${id}`;
+}
+
 /** A volume and its primary, the node that has its current data. */
 export interface VolumePrimary extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
   nodeId: string;
@@ -50,7 +55,7 @@ export class VolumeRecords {
 
   /** Returns a volume's state as published in its cluster record; undefined if there is no valid record. */
   published(id: string): Register | undefined {
-    return this.#decode(this.#options.records.get(`${PREFIX}${id}`));
+    return this.#decode(this.#options.records.get(volumeKeyOf(id)));
   }
 
   /**
@@ -94,7 +99,7 @@ export class VolumeRecords {
     const published = this.published(value.id);
     if (published !== undefined && compareValues(published, value) >= 0) return;
     const bytes = toBinary(RegisterValueSchema, create(RegisterValueSchema, value));
-    await this.#options.records.put(`${PREFIX}${value.id}`, bytes);
+    await this.#options.records.put(volumeKeyOf(value.id), bytes);
   }
 
   /**
@@ -102,7 +107,7 @@ export class VolumeRecords {
    * removed.
    */
   async withdraw(id: string): Promise<void> {
-    await this.#options.records.remove(`${PREFIX}${id}`);
+    await this.#options.records.remove(volumeKeyOf(id));
   }
 
   /**
@@ -155,6 +160,6 @@ export function plain<T extends object>(message: T): T {
 
 function decode(key: string, bytes: Uint8Array): Register {
   const value = plain(fromBinary(RegisterValueSchema, bytes));
-  if (isRegister(value) && key === `${PREFIX}${value.id}`) return value;
+  if (isRegister(value) && key === volumeKeyOf(value.id)) return value;
   throw new Error("it is not a valid register of this volume");
 }
