@@ -26,7 +26,9 @@ export function adviceIn(output: string, command: string): Advice[] {
   for (const { 0: text, groups } of error.matchAll(PART)) {
     const { quoted = "", node, flag } = groups!;
     if (NOT_FOLLOWED.test(text) || (text.includes("--purge") && !command.includes("--purge"))) continue;
-    if (COMMAND.test(quoted)) advice.push({ kind: "command", line: quoted, node });
+    // An owner chooses for each volume whether to import it.
+    const lines = COMMAND.test(quoted) ? quoted.split(/; (?=tar )/) : [];
+    for (const line of lines) advice.push({ kind: "command", line, node });
     if (flag !== undefined && !command.includes(flag)) advice.push({ kind: "flag", flag });
   }
   if (REPEAT.test(error)) advice.push({ kind: "repeat" });

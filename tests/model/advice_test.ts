@@ -16,3 +16,11 @@ Deno.test("advice that gives up data, has a placeholder or changes nothing is le
     `"hypercore remove --purge shop", "hypercore cp FILE web:/data" or "hypercore apps shop"\n`;
   assert.deepEqual(adviceIn(output, "hypercore up --yes"), []);
 });
+
+Deno.test("the import of each volume is advice of its own", () => {
+  const imports = ["data", "mail"].map((name) =>
+    `tar -C /${name} -c . | hypercore volume import shop_${name}`
+  );
+  const advice = adviceIn(`hypercore: "${imports.join("; ")}" migrates that data\n`, "hypercore up");
+  assert.deepEqual(advice, imports.map((line) => ({ kind: "command", line, node: undefined })));
+});
