@@ -1,13 +1,7 @@
 import assert from "node:assert/strict";
+import { SILENT_FILE_SERVER } from "../testing/silent_file_server.ts";
 import { openRoot } from "./foreign_trees.ts";
 import { hostRoot } from "./host_root.ts";
-
-/**
- * Mounts a FUSE file system whose server never responds at $0, in a private mount namespace. The timeout
- * releases a test that blocks on it.
- */
-const HANG = /* sh */ `exec 3<>/dev/fuse
-mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 silent "$0" && echo ready && exec timeout 120 cat`;
 
 /** More than the threads of Deno's pool. */
 const COPIES = 36;
@@ -18,7 +12,7 @@ Deno.test("copies that wait for a dead file server block no thread, and can be c
   await Deno.mkdir(`${dir}/share`);
   await Deno.writeTextFile(`${dir}/local`, "");
   const server = new Deno.Command("unshare", {
-    args: ["--mount", "sh", "-c", HANG, `${dir}/share`],
+    args: ["--mount", "sh", "-c", SILENT_FILE_SERVER, `${dir}/share`],
     stdin: "piped",
     stdout: "piped",
   }).spawn();
