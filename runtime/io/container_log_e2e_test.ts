@@ -99,6 +99,8 @@ Deno.test("garbage collection removes only files without a container", async () 
     "live.log.base",
   ]);
   assert.deepEqual(names(`${bench.stateDir}/stdin`), ["known", "live"]);
+  // Their log writers would outlive the test.
+  for (const id of [known, "live"]) await bench.io.release(id);
 });
 
 Deno.test("a full disk drops log lines, but blocks no container", async () => {
