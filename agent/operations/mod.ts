@@ -109,6 +109,7 @@ export function openOperations(
     schedules: desired.schedules,
     apps,
     placer,
+    resticProcesses: restic.processes,
     scheduleClock,
     log,
   }));

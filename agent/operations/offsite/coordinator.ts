@@ -153,7 +153,7 @@ export class Coordinator implements AsyncDisposable {
    * Throws the errors of the offsite target.
    */
   async deleteApplication(deletion: Deletion, signal: AbortSignal): Promise<void> {
-    const { dir, containerdNamespace, offsiteRecords } = this.#options;
+    const { dir, resticProcesses, offsiteRecords } = this.#options;
     const action = `delete the offsite backups of "${deletion.application}"`;
     using scope = new AbortScope([signal, this.#closing.signal]);
     await this.#lock.run("", async () => {
@@ -161,7 +161,7 @@ export class Coordinator implements AsyncDisposable {
       const settings = offsiteRecords.required(action);
       await using repository = await TargetRepository.open(settings.target, {
         dir,
-        containerdNamespace,
+        resticProcesses,
         signal: scope.signal,
       });
       await claimTarget(repository, { ownership: settings, snapshots: await repository.list() });
@@ -221,7 +221,7 @@ export class Coordinator implements AsyncDisposable {
     number: number,
     { tenant, signal }: { tenant?: string; signal: AbortSignal },
   ): Promise<SavedCluster> {
-    const { dir, containerdNamespace, offsiteRecords, scheduleClock } = this.#options;
+    const { dir, resticProcesses, offsiteRecords, scheduleClock } = this.#options;
     offsiteRecords.requireConfirmed("back up the cluster");
     const settings = offsiteRecords.required("back up the cluster");
     const known = offsiteRecords.progress(settings.target);
@@ -231,7 +231,7 @@ export class Coordinator implements AsyncDisposable {
     try {
       await using repository = await TargetRepository.open(settings.target, {
         dir,
-        containerdNamespace,
+        resticProcesses,
         signal,
       });
       const part = duePart(known, beganMs);

@@ -25,6 +25,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi, OWN_DATA, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import type { ResticProcesses } from "../../storage/backups/restic_processes.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -59,6 +60,7 @@ export interface NodeOffsiteOptions {
   schedules: ScheduleRecords;
   apps: Apps;
   placer: Placer;
+  resticProcesses: ResticProcesses;
   scheduleClock: () => number;
   log: Log;
 }
@@ -77,8 +79,8 @@ export function openOffsite(
 } {
   const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
     options;
-  const { placer, scheduleClock, log } = options;
-  const { nodeName, dataDir, diskReserve, containerdNamespace } = options.config;
+  const { placer, resticProcesses, scheduleClock, log } = options;
+  const { nodeName, dataDir, diskReserve } = options.config;
   const { core, events, recordSync, signal } = options.cluster;
   const { store: apps, inventory, urls } = options.apps;
   const dir = `${dataDir}/${OFFSITE_DIR}`;
@@ -88,7 +90,7 @@ export function openOffsite(
   const offsite = new Offsite({
     dataDir,
     dir,
-    containerdNamespace,
+    resticProcesses,
     offsiteRecords,
     volumes,
     volumeRecords,
@@ -98,7 +100,7 @@ export function openOffsite(
   });
   const uploader = new Uploader({
     dir,
-    containerdNamespace,
+    resticProcesses,
     diskReserve,
     manager,
     volumes,
@@ -113,7 +115,7 @@ export function openOffsite(
     nodeId,
     nodeName,
     dir,
-    containerdNamespace,
+    resticProcesses,
     core,
     records,
     offsiteRecords,
@@ -139,7 +141,7 @@ export function openOffsite(
     nodeId,
     nodeName,
     dir,
-    containerdNamespace,
+    resticProcesses,
     core,
     records,
     offsiteRecords,

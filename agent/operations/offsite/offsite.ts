@@ -142,7 +142,7 @@ export class Offsite {
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
-      const { dir, containerdNamespace, offsiteRecords } = this.#options;
+      const { dir, resticProcesses, offsiteRecords } = this.#options;
       const before = offsiteRecords.settings();
       if (before === undefined) return undefined;
       const ownership = newOwnership([before.owner, ...before.formerOwners]);
@@ -150,7 +150,7 @@ export class Offsite {
       try {
         await using repository = await TargetRepository.open(before.target, {
           dir,
-          containerdNamespace,
+          resticProcesses,
           signal,
         });
         await claimTarget(repository, { ownership, snapshots: await repository.list() });
@@ -233,7 +233,7 @@ export class Offsite {
    * restore}. Throws like {@linkcode openBackup}.
    */
   async openSnapshot(nameOrId: string, { atMs, scope, signal }: BackupChoice): Promise<ReadableSnapshot> {
-    const { dir, containerdNamespace, volumeRecords } = this.#options;
+    const { dir, resticProcesses, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
     const snapshots = this.#readable(await repository.list(), scope);
     const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
@@ -245,7 +245,7 @@ export class Offsite {
       async read(args, { onStdout, signal }) {
         await using again = await TargetRepository.open(repository.target, {
           dir,
-          containerdNamespace,
+          resticProcesses,
           signal,
         });
         await again.read(args, onStdout);
@@ -275,9 +275,9 @@ export class Offsite {
   }
 
   #openFor(action: string, signal: AbortSignal): Promise<TargetRepository> {
-    const { dir, containerdNamespace, offsiteRecords } = this.#options;
+    const { dir, resticProcesses, offsiteRecords } = this.#options;
     const { target } = offsiteRecords.required(action);
-    return TargetRepository.open(target, { dir, containerdNamespace, signal });
+    return TargetRepository.open(target, { dir, resticProcesses, signal });
   }
 
   async #findSaved(
@@ -310,7 +310,7 @@ export class Offsite {
     const fill = async (dir: string, signal?: AbortSignal) => {
       await using again = await TargetRepository.open(repository.target, {
         dir: this.#options.dir,
-        containerdNamespace: repository.containerdNamespace,
+        resticProcesses: repository.resticProcesses,
         signal: repository.signal,
       });
       using operation = this.#options.volumes.operations.begin(name, {
@@ -340,7 +340,7 @@ export class Offsite {
       signal: AbortSignal;
     },
   ): Promise<Pick<Settings, "target" | "owner" | "formerOwners">> {
-    const { dir, containerdNamespace, dataDir } = this.#options;
+    const { dir, resticProcesses, dataDir } = this.#options;
     const { url } = target;
     const refuse = (reason: string) => targetError("precondition", { url, reason });
     const inUse = () =>
@@ -349,7 +349,7 @@ export class Offsite {
           "the other cluster can then no longer back up there, and its backups are deleted as they expire",
       );
     if (parseTargetAddress(url).kind === "folder") await requireDirectory(url, dataDir);
-    await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
+    await using repository = await TargetRepository.open(target, { dir, resticProcesses, signal });
     let { owner, formerOwners } = before ?? newOwnership([]);
     const snapshots = await repository.list().catch((error) => {
       if (!(error instanceof RuntimeError)) throw error;
@@ -371,7 +371,7 @@ export class Offsite {
       // anybody having its key.
       await using creator = await TargetRepository.open(
         { ...target, hostKey: await repository.hostKey() },
-        { dir, containerdNamespace, signal: this.#options.signal },
+        { dir, resticProcesses, signal: this.#options.signal },
       );
       await creator.create();
     } else {

@@ -151,7 +151,7 @@ export class Recovery {
   }
 
   async #recover(target: Target, options: RecoverOptions & Pick<Run, "missing">) {
-    const { dir, containerdNamespace, offsiteRecords, signal: stopping } = this.#options;
+    const { dir, resticProcesses, offsiteRecords, signal: stopping } = this.#options;
     const begun = offsiteRecords.recovery;
     if (begun === undefined) this.#requireEmpty();
     const interrupted = new AbortController();
@@ -160,7 +160,7 @@ export class Recovery {
     using scope = new AbortScope([stopping, interrupted.signal]);
     await using repository = await TargetRepository.open(target, {
       dir,
-      containerdNamespace,
+      resticProcesses,
       signal: scope.signal,
     });
     const snapshots = await repository.list();

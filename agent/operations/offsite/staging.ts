@@ -38,13 +38,13 @@ export class Staging {
   #newest = new Map<string, VolumeBackup>();
 
   private constructor(
-    { target, containerdNamespace }: TargetRepository,
+    { target, resticProcesses }: TargetRepository,
     { dir, diskReserve }: StagingOptions,
   ) {
     const repository = stagingName(target);
     this.#dir = dir;
     this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
-    this.restic = new Restic(`${dir}/staging/cache`, { containerdNamespace });
+    this.restic = new Restic(`${dir}/staging/cache`, { resticProcesses });
     this.path = `${this.#store.dir}/${repository}`;
     this.access = { repository, files: this.#store.files(repository), password: target.recoveryKey };
   }

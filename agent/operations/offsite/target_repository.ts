@@ -9,7 +9,6 @@ import { formatRefusal, INITIAL_OFFSITE_FORMAT } from "../../../runtime/lib/form
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
-import { withOomKillPriority } from "../../../runtime/memory/oom_priority.ts";
 import { READ_PARTS } from "../../storage/backups/integrity/schedule.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
@@ -21,6 +20,7 @@ import {
   plainErrors,
   type ResticNode,
 } from "../../storage/backups/restic.ts";
+import { ResticProcesses } from "../../storage/backups/restic_processes.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
 import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
 import type { Settings } from "./offsite_records.ts";
@@ -107,12 +107,12 @@ export class TargetRepository implements AsyncDisposable {
   readonly workDir: string;
   readonly target: Target;
   readonly signal: AbortSignal;
-  readonly containerdNamespace: string | undefined;
+  readonly resticProcesses: ResticProcesses;
   readonly #cacheDir: string;
   #features: ResticFeatures | undefined;
 
-  private constructor(target: Target, { dir, signal, containerdNamespace }: TargetRepositoryOptions) {
-    this.containerdNamespace = containerdNamespace;
+  private constructor(target: Target, { dir, signal, resticProcesses }: TargetRepositoryOptions) {
+    this.resticProcesses = resticProcesses ?? new ResticProcesses();
     this.target = target;
     this.signal = signal;
     this.workDir = `${dir}/tmp/${crypto.randomUUID()}`;
@@ -341,6 +341,7 @@ export class TargetRepository implements AsyncDisposable {
         writable,
         source,
       });
+    using _reservation = await this.resticProcesses.reserve({ signal: scope.signal });
     let stderr = "";
     try {
       this.#features ??= await requireRestic();
@@ -348,7 +349,7 @@ export class TargetRepository implements AsyncDisposable {
         ? await sparseRestore(confine, this.#features)
         : await confine([]);
       const { code, stdout, signal: endedBy } = await runCommand({
-        ...withOomKillPriority(confined, this.containerdNamespace),
+        ...this.resticProcesses.withOomKillPriority(confined),
         env: {
           ...outboundEnvironment(),
           ...credentials,

@@ -174,14 +174,14 @@ export class Uploader implements AsyncDisposable {
     if (!isLabel(label)) {
       throw new RuntimeError("invalid", "Cannot take part in the backup: its label is malformed");
     }
-    const { dir, containerdNamespace, offsiteRecords } = this.#options;
+    const { dir, resticProcesses, offsiteRecords } = this.#options;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {
       offsiteRecords.requireConfirmed("take part in the backup");
       const settings = offsiteRecords.required("take part in the backup");
       await using repository = await TargetRepository.open(settings.target, {
         dir,
-        containerdNamespace,
+        resticProcesses,
         signal: scope.signal,
       });
       const staging = await this.#openStaging(repository);
@@ -375,12 +375,12 @@ export class Uploader implements AsyncDisposable {
     volumes: readonly SavedVolume[],
     { repository: { target }, staging, deadlineMs, signal }: Session & { signal: AbortSignal },
   ): Promise<SavedVolume | undefined> {
-    const { dir, containerdNamespace } = this.#options;
+    const { dir, resticProcesses } = this.#options;
     const missed = new AbortController();
     using scope = new AbortScope([signal, missed.signal]);
     await using repository = await TargetRepository.open(target, {
       dir,
-      containerdNamespace,
+      resticProcesses,
       signal: scope.signal,
     });
     using progress = this.#progress.packs.follow(volumes, this.#options.volumes.operations);

@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RepositoryFiles } from "./repository.ts";
-import type { Restic } from "./restic.ts";
+import type { Restic, ResticRun } from "./restic.ts";
 import type { VolumeOperations } from "../volumes/operations.ts";
 
 /** A volume, and the repository for its backup. */
@@ -22,20 +22,22 @@ export interface VolumeSource {
 /** Backs up one volume with `restic backup`. Returns the id of the snapshot. */
 export async function backUpFiles(
   { volume, dir, parent, tags = [], operations, ...source }: VolumeSource,
-  { restic, signal, isDraft = false, onParentRead }: {
-    restic: Pick<Restic, "run">;
-    signal: AbortSignal;
-    /**
-     * Whether this is a preliminary backup, for which an incomplete snapshot is accepted. Files can disappear
-     * while restic reads them.
-     */
-    isDraft?: boolean;
-    /**
-     * Called when restic requests the parent snapshot. restic reads no files until the returned promise
-     * resolves.
-     */
-    onParentRead?: () => Promise<void>;
-  },
+  { restic, signal, isDraft = false, onParentRead, ...run }:
+    & Pick<ResticRun, "isReserved" | "onIndexListed">
+    & {
+      restic: Pick<Restic, "run">;
+      signal: AbortSignal;
+      /**
+       * Whether this is a preliminary backup, for which an incomplete snapshot is accepted. Files can disappear
+       * while restic reads them.
+       */
+      isDraft?: boolean;
+      /**
+       * Called when restic requests the parent snapshot. restic reads no files until the returned promise
+       * resolves.
+       */
+      onParentRead?: () => Promise<void>;
+    },
 ): Promise<string> {
   const args = [
     "backup",
@@ -51,6 +53,7 @@ export async function backUpFiles(
   using operation = operations?.begin(volume, { kind: "backup" });
   const { isComplete, snapshots } = await restic.run(args, {
     ...source,
+    ...run,
     cwd: dir,
     access: { readable: [`${dir}/data`] },
     signal,

@@ -13,6 +13,7 @@ import { type Connect, takePart } from "./lockstep.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { MAX_BACKUP_WAIT_MS } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
+import { ResticProcesses } from "./restic_processes.ts";
 import type { OpenRepository } from "./volume_repositories.ts";
 
 const { signal } = new AbortController();
@@ -93,6 +94,7 @@ async function scene() {
       restic: {
         require: () => Promise.resolve(),
         cleanCache: () => Promise.resolve(),
+        processes: new ResticProcesses(),
         forgetSnapshots: () => Promise.resolve(),
         async run(args: readonly string[], { onSnapshotRead }: ResticRun) {
           if (args.includes("--parent")) await onSnapshotRead?.("1").then(() => step("copy"));

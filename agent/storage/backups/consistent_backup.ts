@@ -59,7 +59,7 @@ export interface BackupRequest extends Pick<VolumeSource, "repository" | "files"
 }
 
 export interface ConsistentBackupOptions extends BackupNode, Participant {
-  restic: Pick<Restic, "run" | "forgetSnapshots">;
+  restic: Pick<Restic, "run" | "forgetSnapshots" | "processes">;
   destination: Destination;
   /**
    * Whether it is certain that no other node takes part in the backup. If so, an unused volume that is a

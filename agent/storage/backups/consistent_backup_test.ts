@@ -15,6 +15,7 @@ import {
 import type { Report } from "./lockstep.ts";
 import { MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
+import { ResticProcesses } from "./restic_processes.ts";
 
 const { signal } = new AbortController();
 
@@ -81,6 +82,7 @@ class Scene implements Disposable {
       volumes: { copies: { mirrors }, confirm: () => Promise.resolve() },
       volumeRecords: { get: () => ({ mirroring: { lineage: this.lineage } }) },
       restic: {
+        processes: new ResticProcesses(),
         forgetSnapshots: () => Promise.resolve(),
         async run(args: readonly string[], { cwd, onSnapshotRead }: ResticRun) {
           await onSnapshotRead?.("1");

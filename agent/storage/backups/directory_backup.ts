@@ -3,6 +3,7 @@ import { TOUCH_ACCESS_TIME } from "../../../runtime/files/perl_calls.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, ignoreMissing, syncFileSystem } from "../../../runtime/lib/files.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { adviseSnapshots } from "../../spec/advice.ts";
@@ -28,7 +29,7 @@ const SHORT_PASS_MS = MAX_PAUSE_MS / 2;
 export type Destination = "nodes" | "offsite";
 
 export interface DirectoryBackupOptions {
-  restic: Pick<Restic, "run" | "forgetSnapshots">;
+  restic: Pick<Restic, "run" | "forgetSnapshots" | "processes">;
   destination: Destination;
   /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
   whilePaused: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
@@ -77,6 +78,10 @@ interface Draft extends VolumeSource {
   parent: string;
   /** When this preliminary backup was started, in milliseconds since the epoch. */
   beganMs: number;
+  /**
+   * How long restic took, in milliseconds. Like the pause, this leaves out the wait for memory and restic's start, so
+   * that many small directories do not look like a slow one.
+   */
   tookMs: number;
 }
 
@@ -150,9 +155,11 @@ async function draftAll(
   // restic would miss them.
   for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);
   for (const source of sources) {
-    const startMs = nowMs();
-    const parent = await backUpFiles(source, { restic, signal, isDraft: true });
-    drafts.push({ ...source, parent, beganMs, tookMs: nowMs() - startMs });
+    const calledMs = nowMs();
+    let openedMs: number | undefined;
+    const onIndexListed = (): void => void (openedMs ??= nowMs());
+    const parent = await backUpFiles(source, { restic, signal, isDraft: true, onIndexListed });
+    drafts.push({ ...source, parent, beganMs, tookMs: nowMs() - (openedMs ?? calledMs) });
   }
   return drafts;
 }
@@ -162,7 +169,8 @@ async function draftAll(
  * paused.
  *
  * To shorten the pause, restic is started in advance. Its request for the parent snapshot is answered only
- * once the workloads are paused, so it reads no file before that.
+ * once the workloads are paused, so it reads no file before that. If the node lacks the memory for one process
+ * per directory, the quickest directories take turns during the pause.
  */
 async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOptions): Promise<string[]> {
   const { restic, destination, whilePaused, nowMs } = options;
@@ -172,16 +180,19 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   const paused = Promise.withResolvers<void>();
   paused.promise.catch(() => {}); // Avoid an unhandled rejection. The restic processes below wait for this promise, and report its error.
   const unfinished = new Set(drafts.toSorted((a, b) => b.tookMs - a.tookMs));
-  const passes = drafts.map((draft) => {
+  using reservation = await restic.processes.reserve({ wanted: drafts.length, isAwaited: true, signal });
+  const turns = new Semaphore(reservation.count);
+  const snapshots = new Map<Draft, string>();
+  const passes = [...unfinished].map((draft) => {
     const started = Promise.withResolvers<void>();
     const onParentRead = () => {
       started.resolve();
       return paused.promise;
     };
-    const done = backUpFiles(draft, { restic, signal, onParentRead }).then((snapshot) => {
+    const done = turns.run(async () => {
+      snapshots.set(draft, await backUpFiles(draft, { restic, signal, onParentRead, isReserved: true }));
       unfinished.delete(draft);
-      return snapshot;
-    });
+    }, signal);
     return { started: started.promise, done };
   });
   const all = Promise.all(passes.map(({ done }) => done));
@@ -190,7 +201,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   try {
     // Wait until each restic process has requested the previous backup (its parent snapshot), where it is
     // held until the workloads are paused. Fails if a process exits before that.
-    await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
+    const first = passes.slice(0, reservation.count);
+    await Promise.all(first.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
     await whilePaused(async (pauseSignal) => {
       using watch = watchRepositories(drafts);
       using pause = new AbortScope([pauseSignal, watch.lost, signal]);
@@ -201,7 +213,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
       paused.resolve();
       await untilAborted(all, pause.signal);
     });
-    return await all;
+    await all;
+    return drafts.map((draft) => snapshots.get(draft)!);
   } catch (cause) {
     // Record the directories whose backup did not finish quickly while the workloads were paused. Do so after
     // any error, not only a timeout, because another node may have timed out first and aborted the backup.

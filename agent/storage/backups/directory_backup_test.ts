@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { openCLibrary } from "../../../runtime/deno/c_library.ts";
+import { runCommand } from "../../../runtime/lib/command.ts";
 import { backUpFiles } from "./backup_pass.ts";
 import { backUpDirectories } from "./directory_backup.ts";
+import { RESTIC_PEAK_BYTES } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
+import { ResticProcesses } from "./restic_processes.ts";
 
 const REPOSITORY = "pg@0123456789abcdef";
 const signal = new AbortController().signal;
@@ -80,6 +83,58 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     await assert.rejects(
       new Restic(`${dir}/other`).run(["restore", "--no-lock", "--target", `${dir}/again`, snapshot], common),
       /Cannot run "restic restore"/,
+    );
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("directories take turns in the pause if memory is short, with one key derivation", async () => {
+  const dir = await Deno.makeTempDir({ prefix: "hc-backup-" });
+  try {
+    const usage = { freeBytes: 2 * RESTIC_PEAK_BYTES, usedBytes: 0, anonymousBytes: 0, dirtyBytes: 0 };
+    const seen = { running: 0, most: 0, withStoredKey: 0 };
+    const restic = new Restic(`${dir}/cache`, {
+      resticProcesses: new ResticProcesses({ memory: { measure: () => usage } }),
+      run(request) {
+        if (request.env?.RESTIC_PASSWORD === "secret") seen.withStoredKey++;
+        seen.most = Math.max(seen.most, ++seen.running);
+        return runCommand(request).finally(() => seen.running--);
+      },
+    });
+    const files = new RepositoryStore(`${dir}/backups`, { reserve: 0 }).files(REPOSITORY);
+    const common = { repository: REPOSITORY, files, password: "secret", signal };
+    await restic.run(["init"], common);
+    const keys = await Array.fromAsync(files.list("keys"));
+    const sources = ["a", "b", "c"].map((volume) => ({ ...common, volume, dir: `${dir}/${volume}` }));
+    for (const { dir } of sources) await Deno.mkdir(`${dir}/data`, { recursive: true });
+    const writeAll = (text: string) =>
+      Promise.all(
+        sources.map(({ dir, volume }) => Deno.writeTextFile(`${dir}/data/file`, `${volume} ${text}`)),
+      );
+
+    const snapshots = await backUpDirectories(sources, {
+      restic,
+      destination: "nodes",
+      isUsed: true,
+      nowMs: Date.now,
+      signal,
+      async whilePaused(work) {
+        await writeAll("paused");
+        await work(signal);
+        await writeAll("resumed");
+      },
+    });
+    for (const [i, { volume }] of sources.entries()) {
+      const { output } = await restic.run(["dump", "--no-lock", snapshots[i], "/data/file"], common);
+      assert.equal(output, `${volume} paused`);
+    }
+    // Only `init` and `cat masterkey` have used the stored key.
+    assert.deepEqual(seen, { running: 0, most: 2, withStoredKey: 2 });
+    assert.deepEqual(await Array.fromAsync(files.list("keys")), keys);
+    await assert.rejects(
+      restic.run(["snapshots"], { ...common, password: "wrong" }),
+      /Cannot run "restic snapshots": .*wrong password/,
     );
   } finally {
     await Deno.remove(dir, { recursive: true });

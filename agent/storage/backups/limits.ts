@@ -9,6 +9,14 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
 export const MAX_CONCURRENT_BACKUPS = 2;
 /** Time without progress after which a restic process is killed, in milliseconds. */
 export const RESTIC_IDLE_MS = 86_400_000;
+/** Memory that is set aside for a new restic process, in bytes: its peak for 10 GiB in 200,000 files. */
+export const RESTIC_PEAK_BYTES = 128 << 20;
+/** Free memory with which one restic process may start beside long-running ones, in bytes. Enough for a small volume. */
+export const RESTIC_SMALL_BYTES = 64 << 20;
+/** Time after which a restic process is assumed to have allocated its memory, in milliseconds. */
+export const RESTIC_GROWTH_MS = 30_000;
+/** Maximum number of repositories whose session keys are remembered. Others need another key derivation. */
+export const MAX_SESSION_KEYS = 1_024;
 /**
  * How long the node with a repository may be unresponsive while a workload is paused for a backup, in
  * milliseconds. The backup then fails.

@@ -11,6 +11,7 @@ import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v
 import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { NodeMemory } from "../../../runtime/memory/mod.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -37,6 +38,7 @@ import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_no
 import { repositoryService } from "./repository_service.ts";
 import { BACKUPS_DIR, RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
+import { ResticProcesses } from "./restic_processes.ts";
 import { type OffsiteBackups, Restorer } from "./restorer.ts";
 import { VolumeRepositories } from "./volume_repositories.ts";
 
@@ -57,7 +59,9 @@ export async function openBackupStorage(
 ): Promise<BackupStorage> {
   const repositoryStore = new RepositoryStore(`${dataDir}/${BACKUPS_DIR}`, { reserve: diskReserve, reclaim });
   await repositoryStore.clean();
-  return { restic: new Restic(`${dataDir}/${CACHE_DIR}`, { containerdNamespace }), repositoryStore };
+  const memory = new NodeMemory(containerdNamespace);
+  const resticProcesses = new ResticProcesses({ containerdNamespace, memory });
+  return { restic: new Restic(`${dataDir}/${CACHE_DIR}`, { resticProcesses }), repositoryStore };
 }
 
 export interface NodeBackupsOptions {

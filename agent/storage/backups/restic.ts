@@ -3,7 +3,6 @@ import { type CommandRequest, type RunCommand, runCommand } from "../../../runti
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { withOomKillPriority } from "../../../runtime/memory/oom_priority.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "./limits.ts";
@@ -16,8 +15,10 @@ import {
   snapshotArgument,
   volumeOf,
 } from "./repository.ts";
+import { ResticProcesses } from "./restic_processes.ts";
 import { STATUS_ENV, watchBackup, watchRestore } from "./restic_progress.ts";
 import { requireRestic, type ResticFeatures } from "./restic_version.ts";
+import { SessionKeys } from "./session_keys.ts";
 import { restoredSize, sparseRestore } from "./sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
@@ -52,11 +53,8 @@ export const KILLED = "restic was killed, probably because this node's memory wa
 
 /** The node on which restic runs. */
 export interface ResticNode {
-  /**
-   * The containerd namespace whose containers' memory limit restic shares. Absent if restic does not run
-   * under an agent.
-   */
-  containerdNamespace?: string;
+  /** Shares the node's memory among its restic processes. Absent if restic does not run under an agent. */
+  resticProcesses?: ResticProcesses;
 }
 
 export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "onStdout"> {
@@ -69,6 +67,8 @@ export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "o
   cwd?: string;
   /** The only files that restic can reach, besides its cache. */
   access?: Access;
+  /** Whether the caller has reserved the memory for the process. Otherwise the run first waits for free memory. */
+  isReserved?: boolean;
   signal?: AbortSignal;
 }
 
@@ -114,9 +114,10 @@ export class ResticError extends RuntimeError {
 
 /** Runs the backup program restic (Debian's package), which encrypts, deduplicates and compresses backups. */
 export class Restic {
+  readonly processes: ResticProcesses;
   readonly #cacheDir: string;
   readonly #run: RunCommand;
-  readonly #containerdNamespace: string | undefined;
+  readonly #sessionKeys = new SessionKeys();
   #features: ResticFeatures | undefined;
 
   /**
@@ -125,9 +126,9 @@ export class Restic {
    */
   constructor(
     cacheDir: string,
-    { run = runCommand, containerdNamespace }: ResticNode & { run?: RunCommand } = {},
+    { run = runCommand, resticProcesses = new ResticProcesses() }: ResticNode & { run?: RunCommand } = {},
   ) {
-    this.#containerdNamespace = containerdNamespace;
+    this.processes = resticProcesses;
     this.#cacheDir = cacheDir;
     this.#run = run;
   }
@@ -159,6 +160,22 @@ export class Restic {
 
   /** Runs a restic command on a repository. Throws {@linkcode ResticError} if it fails. */
   async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
+    const { repository, files, password, isReserved, signal } = options;
+    using _reservation = isReserved ? undefined : await this.processes.reserve({ signal });
+    if (args[0] === "init") return await this.#spawn(args, options);
+    const readMasterKey = async (): Promise<string> => {
+      const stored = { repository, files, password, signal, reportedAs: args };
+      return (await this.#spawn(["cat", "--no-lock", "masterkey"], stored)).output;
+    };
+    const session = await this.#sessionKeys.open({ files, password }, { readMasterKey, signal });
+    return await this.#spawn(args, { ...options, ...session });
+  }
+
+  /** Runs one restic process. `reportedAs` is the command that an error names. */
+  async #spawn(
+    args: readonly string[],
+    { reportedAs = args, ...options }: ResticRun & { reportedAs?: readonly string[] },
+  ): Promise<ResticResult> {
     const { access, cwd } = options;
     const cache = this.#cacheOf(options.repository);
     const confine = (more: readonly string[]) =>
@@ -171,7 +188,7 @@ export class Restic {
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr, signal: endedBy } = await this.#run({
-      ...withOomKillPriority(confined, this.#containerdNamespace),
+      ...this.processes.withOomKillPriority(confined),
       onStdout: options.onStdout,
       env: {
         RESTIC_REPOSITORY: gateway.url,
@@ -189,12 +206,15 @@ export class Restic {
       signal: scope.signal,
     }).catch((error) => {
       const cause = gateway.broken.reason;
-      throw gateway.broken.aborted ? new ResticError(args, { reason: reasonOf(cause), cause }) : error;
+      throw gateway.broken.aborted ? new ResticError(reportedAs, { reason: reasonOf(cause), cause }) : error;
     });
     const isComplete = code === 0;
     if (!isComplete && (code !== EXIT_INCOMPLETE || args[0] !== "backup")) {
       const text = plainErrors(stderr);
-      throw new ResticError(args, { reason: endedBy === "SIGKILL" ? KILLED : lastLine(text), stderr: text });
+      throw new ResticError(reportedAs, {
+        reason: endedBy === "SIGKILL" ? KILLED : lastLine(text),
+        stderr: text,
+      });
     }
     return { isComplete, snapshots: gateway.snapshots, output };
   }
@@ -257,6 +277,8 @@ interface ResticGatewayOptions {
   files: RepositoryFiles;
   /** Called when restic requests a snapshot. The response is delayed until the returned promise resolves. */
   onSnapshotRead?: (name: string) => Promise<void>;
+  /** Called when restic lists the index files, which it does once it has opened and locked the repository. */
+  onIndexListed?: () => void;
 }
 
 /**
@@ -329,6 +351,7 @@ class ResticGateway implements AsyncDisposable {
   }
 
   async #list(type: FileName["type"], signal: AbortSignal): Promise<Response> {
+    if (type === "index") this.#options.onIndexListed?.();
     const files = await Array.fromAsync(
       this.#options.files.list(type, signal),
       ({ name, size }) => ({ name, size }),

@@ -9,12 +9,9 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { createCipheriv, randomBytes } from "node:crypto";
 import { zstdDecompressSync } from "node:zlib";
-import { poly1305 } from "@noble/ciphers/_poly1305.js";
+import { decrypt, encrypt, isAuthentic, type MasterKey } from "../restic_crypto.ts";
 
-const NONCE_BYTES = 16;
-const MAC_BYTES = 16;
 const ID_BYTES = 32;
 const LENGTH_BYTES = 4;
 /**
@@ -25,12 +22,6 @@ const TREE = 1;
 const COMPRESSED = 2;
 /** First byte of a compressed index. */
 const COMPRESSED_INDEX = 2;
-
-/** Output of `restic cat masterkey`. All values are Base64. */
-export interface MasterKey {
-  encrypt: string;
-  mac: { k: string; r: string };
-}
 
 /** The position of an encrypted blob in its pack, in bytes, and the blob's entry in the pack's header. */
 export interface PackedBlob {
@@ -98,35 +89,6 @@ export function blobsInIndex(index: Buffer, { name, key }: { name: string; key: 
       Buffer.from(id, "hex"),
     ]),
   }));
-}
-
-function encrypt(plain: Buffer, key: MasterKey): Buffer {
-  const nonce = randomBytes(NONCE_BYTES);
-  const body = Buffer.concat([nonce, counterMode(nonce, key).update(plain)]);
-  return Buffer.concat([body, macOf(body, key)]);
-}
-
-function decrypt(sealed: Buffer, key: MasterKey): Buffer | undefined {
-  if (!isAuthentic(sealed, key)) return undefined;
-  return counterMode(sealed.subarray(0, NONCE_BYTES), key).update(sealed.subarray(NONCE_BYTES, -MAC_BYTES));
-}
-
-function isAuthentic(sealed: Buffer, key: MasterKey): boolean {
-  if (sealed.length < NONCE_BYTES + MAC_BYTES) return false;
-  return sealed.subarray(-MAC_BYTES).equals(macOf(sealed.subarray(0, -MAC_BYTES), key));
-}
-
-/** Returns the Poly1305-AES MAC of `body`, which is a nonce followed by the ciphertext. */
-function macOf(body: Buffer, { mac: { k, r } }: MasterKey): Uint8Array {
-  const pad = createCipheriv("aes-128-ecb", Buffer.from(k, "base64"), null).update(
-    body.subarray(0, NONCE_BYTES),
-  );
-  return poly1305(body.subarray(NONCE_BYTES), Buffer.concat([Buffer.from(r, "base64"), pad]));
-}
-
-/** Returns an AES-256-CTR cipher. In counter mode, the same operation encrypts and decrypts. */
-function counterMode(nonce: Buffer, key: MasterKey) {
-  return createCipheriv("aes-256-ctr", Buffer.from(key.encrypt, "base64"), nonce);
 }
 
 function encodeLength(length: number): Buffer {

@@ -16,7 +16,8 @@ import {
   snapshotArgument,
 } from "../repository.ts";
 import { type Restic, ResticError, type ResticRun } from "../restic.ts";
-import { blobsInHeader, blobsInIndex, type MasterKey, type PackedBlob, salvagedPack } from "./packs.ts";
+import type { MasterKey } from "../restic_crypto.ts";
+import { blobsInHeader, blobsInIndex, type PackedBlob, salvagedPack } from "./packs.ts";
 
 /** Matches the errors of `restic stats` for a data blob or a directory that the index does not list. */
 const MISSING_BLOB = /blob \S+ not found|id \S+ not found in repository/;
