@@ -17,7 +17,7 @@ export const MAX_BACKUP_STORES = 3;
 /** Maximum number of backups to retain per volume. A request beyond the limit gets `invalid_argument`. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
- * Maximum number of a node's volumes in one backup. Each needs its own snapshot or restic process while the
+ * Maximum number of a node's volumes in one backup. Each needs its own snapshot or run of restic while the
  * workloads are paused. A spawn or deployment beyond the limit gets `invalid_argument`, and a backup fails.
  */
 export const MAX_BACKUP_VOLUMES = 32;
