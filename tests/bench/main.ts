@@ -30,6 +30,7 @@ import { ingressBench } from "./failover/ingress.ts";
 import { failoversBench } from "./failover/failovers.ts";
 import { groupsBench } from "./failover/groups.ts";
 import { powerCutBench } from "./failover/power_cut.ts";
+import { featuresBench } from "./features/mod.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
 import { usageBench } from "./usage/mod.ts";
@@ -75,6 +76,7 @@ const BENCHES = {
   hop: { title: "Remote hop", run: () => hopBench() },
   network: { title: "Connections in a private network", run: networkBench },
   peers: { title: "Beside Docker and Swarm", run: peersBench },
+  features: { title: "Every feature, through each interface", run: featuresBench },
   dns: { title: "Names of workloads", run: dnsBench },
   cluster: { title: "Cluster", run: clusterBench },
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },

@@ -66,6 +66,17 @@ export function readCgroupLimits(of: CgroupOf): CgroupLimits {
   };
 }
 
+/** Returns the directory of a top-level cgroup in the hierarchy that counts CPU time. */
+export function cpuCgroupDir(name: string): string {
+  return `${ROOT}/${isUnified() ? "" : "cpuacct/"}${name}`;
+}
+
+/** Returns the CPU time of a cgroup and its children, with their ended processes; zero if the cgroup does not exist. */
+export function cpuSecondsOf(dir: string): number {
+  if (!isUnified()) return Number(readUnlessGone(`${dir}/cpuacct.usage`)) / 1e9;
+  return Number(/usage_usec (\d+)/.exec(readUnlessGone(`${dir}/cpu.stat`))?.[1] ?? 0) / 1e6;
+}
+
 /** Moves a process into the cgroup with this directory, unless it has ended. */
 export function enterCgroup(dir: string, pid: number): void {
   try {

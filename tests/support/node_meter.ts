@@ -1,4 +1,4 @@
-import { cgroupPids, isUnified, readUnlessGone, removeCgroup } from "./cgroup.ts";
+import { cgroupPids, cpuCgroupDir, cpuSecondsOf, isUnified, readUnlessGone, removeCgroup } from "./cgroup.ts";
 import type { TestHost } from "./host.ts";
 import { inNetwork } from "./local_request.ts";
 
@@ -25,7 +25,7 @@ export interface Usage {
 export class NodeMeter implements AsyncDisposable {
   /** The namespace of containerd that the node must use. It is the parent of its containers' cgroups. */
   readonly namespace = `metered-${crypto.randomUUID().slice(0, 8)}`;
-  readonly #containersDir = `/sys/fs/cgroup/${isUnified() ? "" : "cpuacct/"}${this.namespace}`;
+  readonly #containersDir = cpuCgroupDir(this.namespace);
   readonly #daemonsDir = `${this.#containersDir}-daemons`;
   /** The same two for memory, which has its own hierarchy with cgroups v1. */
   readonly #containersMemoryDir = this.#containersDir.replace("cpuacct", "memory");
@@ -111,9 +111,4 @@ export function mebibytesIn(path: string, field: string): number {
 function kernelBytesOf(dir: string): number {
   if (!isUnified()) return Number(Deno.readTextFileSync(`${dir}/memory.kmem.usage_in_bytes`));
   return Number(/^kernel (\d+)/m.exec(Deno.readTextFileSync(`${dir}/memory.stat`))![1]);
-}
-
-function cpuSecondsOf(dir: string): number {
-  if (!isUnified()) return Number(readUnlessGone(`${dir}/cpuacct.usage`)) / 1e9;
-  return Number(/usage_usec (\d+)/.exec(readUnlessGone(`${dir}/cpu.stat`))?.[1] ?? 0) / 1e6;
 }

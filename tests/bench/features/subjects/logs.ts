@@ -1,0 +1,58 @@
+import { docker, type Subject } from "../row.ts";
+
+const ALL_LINES = 'has_many "$N" "$SET-[0-9]+ "';
+const NAMES = `'{"names": ["'$SET'"]}'`;
+const SOCKET_LOGS = 'socket "/containers/$SET-writer-1/logs?stdout=1"';
+/** The log's bytes are in base64 in JSON. */
+const ALL_ENCODED_LINES = (field: string): string =>
+  `grep -oE '"${field}": ?"[^"]*' "$OUT" | sed 's/.*"//' | base64 -d >decoded; OUT=decoded; ${ALL_LINES}`;
+
+/** A stored log with lines of about 100 bytes. */
+export const LOGS: Subject = {
+  name: "logs",
+  size: 5_000,
+  unit: "lines",
+  setUp: `random $((N * 60)) | base64 --wrap=80 | nl -w1 -s ' ' | sed "s/^/$SET-/" >lines
+    echo 'writer: volumes: ["/var/run/docker.sock:/var/run/docker.sock"]' | project
+    up
+    find_socket
+    compose cp lines writer:/lines
+    compose exec -T writer sh -c 'cat /lines >/proc/1/fd/1'
+    is_stored() { compose logs --tail 1 | grep -q "$SET-$N "; }
+    await is_stored`,
+  tearDown: "compose down",
+  rows: [
+    { name: "logs", run: "compose logs", check: ALL_LINES, beside: docker() },
+    { name: "logs-with-times", run: "compose logs --timestamps", check: ALL_LINES, beside: docker() },
+    { name: "logs-tail", run: "compose logs --tail 10", check: 'has "$SET-$N "', beside: docker() },
+    {
+      name: "logs-json",
+      via: "JSON",
+      run: `api LogService/Read ${NAMES}`,
+      check: ALL_ENCODED_LINES("data"),
+      beside: docker({ run: SOCKET_LOGS, check: ALL_LINES }),
+    },
+    { name: "logs-socket", via: "socket", run: SOCKET_LOGS, check: ALL_LINES, beside: docker() },
+    {
+      name: "logs-page",
+      via: "dashboard",
+      run: `dashboard LogService/Search ${NAMES}`,
+      check: 'has_many 500 "$SET-[0-9]+ "',
+      beside: docker({ run: 'socket "/containers/$SET-writer-1/logs?stdout=1&tail=500"' }),
+    },
+    {
+      name: "logs-search",
+      via: "dashboard",
+      run: `dashboard LogService/Search '{"names": ["'$SET'"], "text": "'$SET'-1 "}'`,
+      check: 'has "$SET-1 "',
+      beside: docker({ run: `${SOCKET_LOGS} | grep -ai "$SET-1 "` }),
+    },
+    {
+      name: "terminal",
+      via: "dashboard",
+      run: `dashboard TerminalService/Open '{"id": "'$SET'/writer", "args": ["cat", "/lines"], "tty": true}'`,
+      check: ALL_ENCODED_LINES("stdout"),
+      beside: docker({ run: 'cli exec --tty "$SET-writer-1" cat /lines', check: ALL_LINES }),
+    },
+  ],
+};
