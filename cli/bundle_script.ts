@@ -21,12 +21,9 @@ export async function main(): Promise<number> {
   return code;
 }
 
-/** Returns the keys that a configuration file may contain, for a program that does not have all commands. */
-export async function settingNames(): Promise<Set<string>> {
-  const { exports, storeCode } = loadScript();
-  const names = await exports.settingNames();
-  await storeCode?.().catch(() => {}); // The cache only saves time.
-  return names;
+/** Returns the keys that a configuration file may contain. tools/build.sh writes them into the small programs. */
+export function settingNames(): Promise<Set<string>> {
+  return loadScript().exports.settingNames();
 }
 
 function loadScript() {

@@ -12,7 +12,7 @@ for (const name of ["setTimeout", "clearTimeout", "setInterval", "fetch", "Buffe
   Object.defineProperty(globalThis, name, { get: () => (console.error("used", name), value) });
 }`;
 
-Deno.test("the built ps, logs and exec load none of Node's modules", {
+Deno.test("the commands of the built small programs load none of Node's modules", {
   ignore: !Deno.env.has("HYPERCORE_BUNDLE"),
 }, async () => {
   const replica = { application: "shop", service: "web", slot: 1 };
@@ -22,7 +22,11 @@ Deno.test("the built ps, logs and exec load none of Node's modules", {
       list: () => ({ states: [{ workloads: [{ id: "w1", sourceRequest: { replica, publish } }] }] }),
     },
     logs: { async *read() {} },
+    volumes: { list: () => ({}) },
+    images: { listImages: () => ({}) },
+    secrets: { list: () => ({}) },
     workloads: {
+      inspect: () => ({ workload: { id: "w1" } }),
       async *exec() {
         yield { response: { case: "exitCode", value: 0 } };
       },
@@ -48,9 +52,17 @@ Deno.test("the built ps, logs and exec load none of Node's modules", {
     assert.equal(code, 0, errors);
     return errors;
   };
-  for (const args of [["ps"], ["logs", "web"], ["exec", "-T", "web", "true"]]) {
-    assert.equal(await errorsOf(...args), "");
-  }
-  // The keys of a configuration file are checked against all commands, which only the larger program has.
-  await errorsOf("ps", "--config", "settings.toml");
+  const commands = [
+    "ps",
+    "logs web",
+    "exec -T web true",
+    "inspect web",
+    "events --since 1h --until 0s",
+    "volume ls",
+    "image list",
+    "secret list",
+  ];
+  for (const command of commands) assert.equal(await errorsOf(...command.split(" ")), "", command);
+  // The keys of a configuration file are checked against the flags of all commands, including the agent's.
+  for (const command of [["ps"], ["volume", "list"]]) await errorsOf(...command, "--config", "settings.toml");
 });

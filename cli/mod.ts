@@ -2,28 +2,20 @@
  * The command line of Hypercore: `main` parses the arguments, runs one command and returns its exit code.
  * commands/ has the commands by group, client/ their connection to an agent, compose/ the reader of Compose files.
  * Commands reach the operating system through `Io` (io.ts). bundle_main.ts starts the built program,
- * or the smaller everyday.ts for `ps`, `logs` and `exec`.
+ * or a smaller one for `ps`, `inspect` and other short commands (small_programs.ts).
  */
 
 import type { Command } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { runCommandLine } from "./command_line.ts";
-import { addUp } from "./commands/apps/mod.ts";
-import { programWith } from "./commands/program.ts";
+import { COMMAND_GROUPS } from "./commands/groups.ts";
+import { groupOf, programWith } from "./commands/program.ts";
 import { showingPaths } from "./commands/shown_paths.ts";
-import { EVERYDAY_COMMANDS } from "./commands/workloads/everyday.ts";
-import { addRun } from "./commands/workloads/mod.ts";
 import type { Finish } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
 import { settingNamesOf } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
-
-/**
- * The frequently used commands, by name. Each function adds one command, so that it can start without
- * building the whole command tree.
- */
-export const FREQUENT_COMMANDS = new Map([...EVERYDAY_COMMANDS, ["run", addRun], ["up", addUp]]);
 
 /** Runs the command line of this process. Returns the exit code. */
 export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
@@ -42,10 +34,14 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
 export function run(args: readonly string[], io: Io): Promise<number> {
-  const add = FREQUENT_COMMANDS.get(args[0]);
+  const group = groupOf(args, COMMAND_GROUPS);
   return runCommandLine(args, {
     io,
-    declare: add ? (io, finish) => programWith((program) => add(program, io, finish)) : wholeProgram,
+    async declare(io, finish) {
+      const program = await (group ? programWith(group, io, finish) : wholeProgram(io, finish));
+      addHooks(program, io);
+      return program;
+    },
     settingNames: () => settingNames(io),
   });
 }
@@ -56,14 +52,16 @@ export async function settingNames(io: Io = denoIo()): Promise<Set<string>> {
 }
 
 async function wholeProgram(io: Io, finish: Finish): Promise<Command> {
-  const program = (await import("./commands/mod.ts")).buildProgram(io, finish);
+  return (await import("./commands/mod.ts")).buildProgram(io, finish);
+}
+
+function addHooks(program: Command, io: Io): void {
   program.hook("preAction", (_, command) => void Object.assign(io, showingPaths(command, io)));
-  program.commands.find((command) => command.name() === "backup")!.hook(
+  program.commands.find((command) => command.name() === "backup")?.hook(
     "preSubcommand",
     async (_, subcommand) => {
       const { rejectAmbiguousName } = await import("./commands/backup/ambiguity.ts");
-      await rejectAmbiguousName(subcommand, io);
+      await rejectAmbiguousName(subcommand, { io, settingNames: () => settingNames(io) });
     },
   );
-  return program;
 }

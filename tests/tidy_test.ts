@@ -204,15 +204,17 @@ Deno.test("up loads the migration in one place, and only when it is needed", () 
   assert.deepEqual([...loaded].filter(isMigration), []);
 });
 
-Deno.test("ps, logs and exec can load neither the agent nor the code that deploys a project", () => {
+Deno.test("a small program can load neither the agent nor the code that deploys a project", () => {
   const withoutTypes = new Map(
     code.map(({ path, text }) => [path, text.replaceAll(/^(import|export) type [^;]* from .*;$/gm, "")]),
   );
-  const loaded = new Set(["cli/everyday.ts"]);
+  const loaded = new Set(["cli/everyday.ts", "cli/simple.ts"]);
   for (const path of loaded) {
     for (const target of imports(path, withoutTypes.get(path) ?? "")) loaded.add(target);
   }
-  for (const name of ["list", "logs", "exec"]) assert.ok(loaded.has(`cli/commands/workloads/${name}.ts`));
+  for (const name of ["list", "logs", "exec", "inspect"]) {
+    assert.ok(loaded.has(`cli/commands/workloads/${name}.ts`));
+  }
   const unwanted = /^(agent\/agent\.ts|cli\/compose\/(mod\.ts|service\/)|cli\/commands\/(mod\.ts|apps\/))/;
   // `exec` reads the stored consent, to check that the project's name is the user's own.
   assert.deepEqual([...loaded].filter((path) => unwanted.test(path)), ["cli/commands/apps/consent/state.ts"]);
@@ -265,9 +267,9 @@ Deno.test("HTTP/2 sessions are safe: no file imports node:http2 directly", () =>
 });
 
 Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () => {
-  // cli/everyday.ts runs only in the built program, which has no fake clock.
+  // cli/small_main.ts runs only in the built program, which has no fake clock.
   const wrong = code.filter(({ path, text }) =>
-    !path.startsWith("agent/api/dashboard/") && path !== "cli/everyday.ts" &&
+    !path.startsWith("agent/api/dashboard/") && path !== "cli/small_main.ts" &&
     /"node:timers|AbortSignal\.timeout/.test(withoutComments(text))
   );
   assert.deepEqual(wrong.map(({ path }) => path), []);

@@ -69,7 +69,7 @@ bundle() {
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
       bundle_script cli/mod.ts >"$dir/agent.script" &&
       bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
-      bundle_everyday >"$dir/everyday.js" &&
+      bundle_small_programs &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
   } >"$work/log" 2>&1 || {
@@ -79,10 +79,20 @@ bundle() {
   cp agent/api/dashboard/dashboard.{html,css,svg} "$dir"
 }
 
-# Prints the everyday commands, and the substitute for their text decoder.
-bundle_everyday() {
-  printf 'export default ' && bundle_script cli/everyday.ts --external @exodus/bytes/encoding-lite.js &&
-    printf 'export const decoder = ' && platform_of_bundle=browser bundle_script runtime/deno/light_decoder.ts
+# Writes the programs of cli/small_programs.ts. Each gets a substitute for its text decoder, and from the large program the keys
+# that a configuration file may contain.
+bundle_small_programs() {
+  local name decoder settings
+  describe bundled
+  decoder=$(platform_of_bundle=browser bundle_script runtime/deno/light_decoder.ts) || return
+  settings=$(cd "$dir" && echo 'import { settingNames } from "./script.js"; console.log(JSON.stringify([...await settingNames()]));' |
+    deno run --allow-all --no-config --no-lock -) || return
+  for name in everyday simple; do
+    {
+      printf 'export const decoder = %s\nexport const settingNames = %s\nexport default ' "$decoder" "$settings" &&
+        bundle_script "cli/$name.ts" --external @exodus/bytes/encoding-lite.js
+    } >"$dir/$name.js" || return
+  done
 }
 
 # Prints a program as a function with the parameters of a CommonJS module. Its caller can then load Node's modules lazily.

@@ -144,9 +144,18 @@ is_unpacked "$dir" || unpack
 
 export HYPERCORE_EXECUTABLE="$0" DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
 flags='@FLAGS@'
-# Deno caches only the functions that V8 compiles while it loads a module. The small program of these commands (cli/everyday.ts)
-# is therefore compiled completely. It exits too soon to gain from V8's baseline compiler. Other flags need another cache.
-case ${1:-} in list | ps | logs | exec) flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-everyday ;; esac
+# Deno caches only the functions that V8 compiles while it loads a module. The small programs (cli/small_programs.ts) are therefore
+# compiled completely. They usually exit too soon to gain from V8's baseline compiler. Each has its own cache.
+small=
+case ${1:-} in
+  list | ps | logs | exec) small=everyday ;;
+  attach | cp | extend | inspect | port-forward | stats | events) small=simple ;;
+  audit | certificates | token | context | login | logout | secret | settings | webhook) small=simple ;;
+esac
+case "${1:-} ${2:-}" in
+  "node list" | "node ls" | "image list" | "image ls" | "volume inspect" | "volume list" | "volume ls") small=simple ;;
+esac
+[ -z "$small" ] || flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-$small
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac

@@ -25,7 +25,7 @@ COMP_CWORD=$((\${#COMP_WORDS[@]} - 1)); _hypercore; echo "\${COMPREPLY[@]}"`
 
 Deno.test("bash proposes commands, flags and the names that a command takes", async () => {
   const expected = {
-    "hypercore image l": "load list ls",
+    "hypercore image l": "list ls load",
     "hypercore spawn --im": "--image-ref --image",
     "hypercore stop w": "web web-2",
     "hypercore rm ": "db web web-2",

@@ -1,7 +1,8 @@
 /**
  * The tree of all commands. Each subdirectory is a command group: its mod.ts declares names, arguments and
- * flags, and its other files implement the commands. Most invocations load all declarations (program.ts), so
- * these import little, and each action imports its code only when it runs. Shell completion is generated from
+ * flags, and its other files implement the commands. An invocation loads the declarations of its
+ * group (groups.ts) or of all groups, so these import little, and each action imports its code only when it runs.
+ * Shell completion is generated from
  * the tree (completion.ts), and calls `hypercore names` (names.ts).
  */
 
@@ -18,7 +19,9 @@ import type { Io } from "../io.ts";
 import { addClientOptions, jsonOption } from "../options/mod.ts";
 import { onlyFlag } from "../options/settings.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
-import { addRunningWorkloadCommands, addWorkloadCommands } from "./workloads/mod.ts";
+import { addExec } from "./workloads/everyday.ts";
+import { addRun, addWorkloadCommands } from "./workloads/mod.ts";
+import { addRunningWorkloadCommands } from "./workloads/running.ts";
 import { exitCode, type Finish } from "../exit.ts";
 import { addBackupCommands } from "./backup/mod.ts";
 import { addSecretCommands } from "./secrets/mod.ts";
@@ -45,6 +48,8 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addLifecycleCommands(program, io, finish);
   addAppCommands(program, io, finish);
   addRunningWorkloadCommands(program, io, finish);
+  addRun(program, io, finish);
+  addExec(program, io, finish);
   addImageCommands(program, io, finish);
   addPolicyCommands(program, io, finish);
   addTrustCommands(program, io, finish);

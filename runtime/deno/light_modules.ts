@@ -1,5 +1,5 @@
 /**
- * Substitutes for the few parts of Node's modules that the everyday commands use, directly or through
+ * Substitutes for the few parts of Node's modules that the small programs use, directly or through
  * libraries. Deno compiles a Node module at every start, together with many others that the module imports.
  * This file can be removed when loading them is cheap.
  *

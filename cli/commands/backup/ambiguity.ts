@@ -6,7 +6,7 @@ import { apiError, connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { applySettings, settingNamesOf } from "../../options/settings.ts";
+import { applySettings, type SettingNames } from "../../options/settings.ts";
 
 /** For each subcommand of `backup`: its purpose, and the arguments that make it unambiguous. */
 const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]>> = {
@@ -23,7 +23,10 @@ const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]
  * backup of the application WORD. Call this before the subcommand's arguments are parsed. It queries the
  * agent only if no argument follows WORD.
  */
-export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io): Promise<void> {
+export async function rejectAmbiguousName(
+  subcommand: CommandUnknownOpts,
+  { io, settingNames }: { io: Io; settingNames: SettingNames },
+): Promise<void> {
   const backup = subcommand.parent!;
   const [word, ...rest] = backup.args;
   // Choose the command whose flags are used to parse the remaining arguments. The subcommand `offsite` only
@@ -31,7 +34,7 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   const command = subcommand.commands.length === 0 ? subcommand : backup;
   const { operands, unknown } = command.parseOptions(rest);
   if (operands.length > 0 || unknown.length > 0) return;
-  await applySettings(command, { io, settingNames: () => Promise.resolve(settingNamesOf(backup.parent!)) });
+  await applySettings(command, { io, settingNames });
   const api = connectApi(command.opts() as unknown as ClientOptions, io);
   try {
     // Test whether an application has this name by listing its backups. Listing the applications would miss

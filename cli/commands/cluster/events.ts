@@ -78,7 +78,8 @@ async function followEvents(reading: Reading): Promise<void> {
   } catch (error) {
     if (!signal.aborted) throw apiError("Cannot follow the cluster's events", api, error);
   } finally {
-    clearTimeout(timer);
+    // Deno loads the code of its timers on first use, which takes several milliseconds.
+    if (timer !== undefined) clearTimeout(timer);
     end.abort();
   }
 }

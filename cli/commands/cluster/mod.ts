@@ -15,12 +15,13 @@ import {
   jsonOption,
   parsed,
 } from "../../options/mod.ts";
-import { parseDuration, parsePointInTime } from "../../parse/duration.ts";
+import { parseDuration } from "../../parse/duration.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { addAttestCommand, addIdentityCommands } from "../trust/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
+import { addEvents, addListCommand, addNodeListing } from "./listing.ts";
 
 /** Maximum value of `--timeout` in `hypercore gossip query`, in milliseconds. */
 const MAX_QUERY_MS = 600_000;
@@ -36,8 +37,7 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
   addOverviewCommands(program, io, finish);
   addMoveCommand(program, io, finish);
 
-  const node = program.command("node").description("list, add, drain and remove the cluster's machines");
-  addListCommand(node, "list", { io, finish });
+  const node = addNodeListing(program, io, finish);
   addNodeCommands(node, io, finish);
   // Also register the commands where version 0.4.0 had them: at the top level, and under `members` for
   // revoked nodes.
@@ -50,17 +50,6 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
   }
   const members = addListCommand(program, "members", { io, finish });
   for (const parent of [node, members]) addRevocationCommands(parent, io, finish);
-}
-
-function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }) {
-  return clientCommand(parent, name).description("list the cluster's nodes")
-    .addOption(jsonOption())
-    .option("--status <status>", "only nodes with this status: alive, leaving, left or failed")
-    .option("--detailed", "also show the nodes' tags")
-    .action(async (options) => {
-      const { members } = await import("./members.ts");
-      finish(await members(options, io));
-    });
 }
 
 function addMemberCommands(parent: Command, io: Io, finish: Finish): void {
@@ -144,29 +133,7 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
       const { dashboard } = await import("./dashboard.ts");
       finish(await dashboard(options, io));
     });
-  clientCommand(program, "events").description(
-    "follow the cluster's events, such as starts, failures and moves, or show past events",
-  )
-    .argument(
-      "[ids...]",
-      "workloads, APP or APP/SERVICE (default: the current project, or else the whole cluster)",
-    )
-    .option("-A, --all-apps", "show the events of the whole cluster, even in a project's directory")
-    .addOption(
-      parsed(
-        "--since <time>",
-        "start with past events since this time, or since a duration ago such as 7d",
-        parsePointInTime,
-      ),
-    )
-    .addOption(
-      parsed("--until <time>", "stop at this time, or at a duration ago; 0s means now", parsePointInTime),
-    )
-    .addOption(jsonOption())
-    .action(async (ids, options) => {
-      const { events } = await import("./events.ts");
-      finish(await events(ids, options, io));
-    });
+  addEvents(program, io, finish);
 }
 
 function addMoveCommand(program: Command, io: Io, finish: Finish): void {

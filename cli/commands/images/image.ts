@@ -8,7 +8,6 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { parseImageRef } from "../../parse/values.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { LOAD_CHUNK_BYTES, pushImage, sendImages } from "./send_images.ts";
-import { formatAge, formatBytes, formatTable, terminalWidth } from "../../output/mod.ts";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 
 type ImageOptions = ClientOptions & { json?: true };
@@ -78,28 +77,6 @@ async function printImages(images: readonly Image[], { json }: ImageOptions, io:
       : images.map((image) => `${image.name} ${image.digest}\n`).join(""),
   );
   await printDone(`Uploaded ${images.length === 1 ? "1 image" : `${images.length} images`}.`, io, { json });
-  return exitCode.ok;
-}
-
-/** Runs `hypercore image list`. */
-export async function imageList(options: ImageOptions, io: Io): Promise<number> {
-  const api = connectApi(options, io);
-  const { images } = await api.client(ImageService).listImages({}).catch(api.failure("Cannot list images"));
-  const now = Date.now();
-  await io.out(
-    options.json ? `${JSON.stringify(images.map(imageJson), null, 2)}\n` : formatTable(
-      ["NAME", "DIGEST", "PLATFORM", "SIZE", "AGE"],
-      images.map((image) => [
-        image.name,
-        image.digest.slice(0, 19),
-        image.platform,
-        // For a token with a scope, the list includes builds that only other nodes have.
-        image.sizeBytes > 0n ? formatBytes(Number(image.sizeBytes)) : "",
-        image.sizeBytes > 0n ? formatAge(now - Number(image.createdAtMs)) : "",
-      ]),
-      { width: terminalWidth(io), optional: ["SIZE", "AGE", "DIGEST", "PLATFORM"] },
-    ),
-  );
   return exitCode.ok;
 }
 

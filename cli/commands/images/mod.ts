@@ -8,12 +8,11 @@ import { Argument, type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { addImageListing } from "./listing.ts";
 
 /** Adds the commands for images. */
 export function addImageCommands(program: Command, io: Io, finish: Finish): void {
-  const image = program.command("image").description(
-    "pull, load, push, list and remove images",
-  );
+  const image = addImageListing(program, io, finish);
   clientCommand(image, "pull").description("pull an image from its registry")
     .addArgument(new Argument("<ref>", "image name, e.g. nginx:1").argParser((text: string) => text))
     .addOption(jsonOption())
@@ -43,12 +42,6 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
     .action(async (ref, options) => {
       const { imagePush } = await import("./image.ts");
       finish(await imagePush(ref, options, io));
-    });
-  clientCommand(image, "list").description("list the node's images")
-    .addOption(jsonOption())
-    .action(async (options) => {
-      const { imageList } = await import("./image.ts");
-      finish(await imageList(options, io));
     });
   clientCommand(image, "remove").description("remove an image")
     .argument("<ref>", "image name, e.g. nginx:1")

@@ -11,25 +11,11 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
+import { addVolumeListing } from "./listing.ts";
 
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
-  const volume = program.command("volume").description(
-    "list, mirror, export, back up and delete individual volumes",
-  );
-  clientCommand(volume, "list").description("list the volumes of all nodes")
-    .addOption(jsonOption())
-    .action(async (options) => {
-      const { volumeList } = await import("./volume.ts");
-      finish(await volumeList(options, io));
-    });
-  clientCommand(volume, "inspect").description("print all details of a volume, as JSON")
-    .argument("<name>", "volume name, or the path of a managed directory")
-    .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeInspect } = await import("./volume.ts");
-      finish(await volumeInspect(name, options, io));
-    });
+  const volume = addVolumeListing(program, io, finish);
   addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
     .argument("<name>", "volume name, or the path of a managed directory")

@@ -10,15 +10,18 @@ import { clientCommand, collected, jsonOption, parsed, switchOption } from "../.
 import { onlyFlag } from "../../options/settings.ts";
 import { parsePointInTime } from "../../parse/duration.ts";
 import { parseEnvEntry, parseInteger, parseWorkloadId } from "../../parse/values.ts";
+import type { CommandGroup } from "../program.ts";
 
 /** Maximum value of `--tail`, in lines. */
 export const MAX_TAIL = 1_000_000;
 const DOCKER_STATES = ["created", "running", "restarting", "paused", "removing", "exited", "dead"];
 
-/** The functions that add each of these commands, by the command's name. */
-export const EVERYDAY_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
-  Object.entries({ list: addList, ps: addList, logs: addLogs, exec: addExec }),
-);
+/** The commands of cli/everyday.ts. */
+export const EVERYDAY_GROUPS: readonly CommandGroup[] = [
+  { names: ["list", "ps"], load: () => Promise.resolve(addList) },
+  { names: ["logs"], load: () => Promise.resolve(addLogs) },
+  { names: ["exec"], load: () => Promise.resolve(addExec) },
+];
 
 /** Adds `list` and Compose's `ps`. They differ only in that `ps` hides stopped workloads by default. */
 export function addList(parent: Command, io: Io, finish: Finish): void {

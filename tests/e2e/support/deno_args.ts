@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { EVERYDAY_COMMANDS } from "../../../cli/commands/workloads/everyday.ts";
+import { smallProgramOf } from "../../../cli/small_programs.ts";
 import { POLL_INTERVAL_VARIABLE } from "../../../runtime/deno/socket_polling.ts";
 
 const ROOT = new URL("../../../", import.meta.url).pathname;
@@ -21,7 +21,7 @@ export function denoArgs(
 ): string[] {
   const program = bundle === undefined
     ? ["-A", "--no-check", "--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
-    : [...launcherFlags(bundle, args[0]), `${bundle}/main.js`];
+    : [...launcherFlags(bundle, args), `${bundle}/main.js`];
   return ["run", ...flags, ...program, ...args];
 }
 
@@ -38,10 +38,11 @@ export function invocation(
 }
 
 /** Returns the flags with which tools/launcher.sh runs a command of a bundle. */
-function launcherFlags(bundle: string, command: string): string[] {
+function launcherFlags(bundle: string, args: readonly string[]): string[] {
   const flags = flagsIn(bundle) ?? FLAGS;
-  const isEveryday = EVERYDAY_COMMANDS.has(command) && existsSync(`${bundle}/everyday.js`);
-  return isEveryday ? flags.with(-1, `${flags.at(-1)},--no-lazy,--no-sparkplug`) : flags;
+  const small = smallProgramOf(args);
+  const isSmall = small !== undefined && existsSync(`${bundle}/${small}.js`);
+  return isSmall ? flags.with(-1, `${flags.at(-1)},--no-lazy,--no-sparkplug`) : flags;
 }
 
 /** Returns the flags in a directory's `deno-flags`, if it has that file. It lets the bundle of an earlier build run with its own flags. */

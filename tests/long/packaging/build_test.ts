@@ -272,6 +272,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
         "agent.script",
         "commands.script",
         "everyday.js",
+        "simple.js",
         "proxy_worker.js",
       ];
       assert.deepEqual(await command("grep", search, {}, unpacked(join(dir, "b"))), {
