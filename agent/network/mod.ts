@@ -274,7 +274,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       memberAddresses.addressesChanged();
     },
     async serve() {
-      discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
+      discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined, changes: cluster.changes });
       await manager.syncRoutes();
       stack.defer(() => proxy.freeze?.());
       await proxy.commit?.(() => manager.syncRoutes());

@@ -137,13 +137,17 @@ async function forwardWorkloadEvents(
  * is disposed.
  */
 function followGossip(
-  { records, members, network, hop, membership, view, events, locks, labels }: ClusterSubsystem,
+  { records, members, network, hop, membership, view, events, locks, labels, changes }: ClusterSubsystem,
   { placement: { local }, addresses, log }: { placement: Placement; addresses: NodeAddresses; log: Log },
 ): Disposable {
-  members.onSecretsChanged = () => labels.refresh();
+  const keysChanged = () => {
+    labels.refresh();
+    changes.notify();
+  };
+  members.onSecretsChanged = keysChanged;
   membership.serf.listen((event) => {
     if (event.kind !== "keyring") return;
-    labels.refresh();
+    keysChanged();
     hop.renew();
     records.reseal().catch((error) =>
       log.error("cannot encrypt the records with the new key", { reason: reasonOf(error) })

@@ -139,6 +139,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   const logs = {
     nodeId,
     core: cluster.core,
+    changes: cluster.changes,
     enrolled,
     network,
     engine,
@@ -153,6 +154,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   stack.add(openDockerSocket({
     node: { id: nodeId, name: nodeName, version: node.version },
     core: cluster.core,
+    changes: cluster.changes,
     labels: cluster.labels,
     apps: appStore,
     discovery: options.discovery,

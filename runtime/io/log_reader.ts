@@ -1,5 +1,6 @@
 import type { LogOptions, LogPart } from "../engine.ts";
 import { AbortScope } from "../lib/async.ts";
+import { MAX_TIMER_MS } from "../lib/changes.ts";
 import { errorFromIo } from "./io_error.ts";
 import type { LogFile, LogMark } from "./log_file.ts";
 
@@ -189,9 +190,6 @@ async function readFully(file: Deno.FsFile, into: Uint8Array): Promise<boolean> 
   }
   return true;
 }
-
-/** The longest delay that a timer supports, in milliseconds. */
-const MAX_TIMER_MS = 2 ** 31 - 1;
 
 export interface DatedLogOptions extends LogOptions {
   /** Called when trimming has discarded data that this reader had not read yet. Receives the number of lost bytes. */

@@ -1,3 +1,4 @@
+import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { ClusterEffect } from "./core/contract.ts";
 
@@ -10,6 +11,7 @@ const MAX_SLEEP_MS = 5_000;
  */
 export class CoreDriver implements Disposable {
   readonly #core: ClusterCore;
+  readonly #changes: Pick<Changes, "notify">;
   #perform: (effect: ClusterEffect) => void = () => {
     throw new Error("effects cannot be performed yet");
   };
@@ -20,8 +22,10 @@ export class CoreDriver implements Disposable {
   /** Time of the next tick for which the timer is set. Undefined once the timer has fired. */
   #wakeMs: number | undefined;
 
-  constructor(core: ClusterCore) {
+  /** `changes` is notified after each input that raises {@linkcode ClusterCore.changeCount}. */
+  constructor(core: ClusterCore, changes: Pick<Changes, "notify">) {
     this.#core = core;
+    this.#changes = changes;
   }
 
   /** Sets the function that performs effects. Call it once, before the first input. */
@@ -43,12 +47,14 @@ export class CoreDriver implements Disposable {
     this.#waiting.push(give);
     if (this.#isBusy) return;
     this.#isBusy = true;
+    const { changeCount } = this.#core;
     try {
       for (let next = this.#waiting.shift(); next !== undefined; next = this.#waiting.shift()) {
         for (const effect of next(Date.now())) this.#perform(effect);
       }
     } finally {
       this.#isBusy = false;
+      if (this.#core.changeCount !== changeCount) this.#changes.notify();
     }
     this.#arm();
   }

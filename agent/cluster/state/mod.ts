@@ -19,6 +19,7 @@ import { RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts"
 import { RecordService } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
@@ -100,6 +101,11 @@ export interface Cluster extends Feature {
   membership: SerfMember;
   core: ClusterCore;
   driver: CoreDriver;
+  /**
+   * Notified when this node's view of the cluster may have changed: workloads, members, records, keys or the
+   * addresses of private networks.
+   */
+  changes: Changes;
   view: ClusterView;
   labels: SealedLabels;
   states: StateFetcher;
@@ -144,7 +150,9 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     });
     if (membership.serf.aliveCount > 1) await membership.leave();
   });
-  const driver = afterLeave.use(new CoreDriver(core));
+  const changes = new Changes();
+  const driver = afterLeave.use(new CoreDriver(core, changes));
+  afterLeave.defer(records.listen("", () => changes.notify()));
   afterLeave.defer(followRespawn(options.settings, { membership, core, driver }));
   const events = new ClusterEvents(
     Date.now,
@@ -180,6 +188,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     membership,
     core,
     driver,
+    changes,
     view: new ClusterView(core, { ownProof: proofOf, labels, schedules: options.schedules }),
     labels,
     states: new StateFetcher({ core, driver, network, signal, log }),

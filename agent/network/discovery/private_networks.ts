@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
+import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
@@ -32,6 +33,8 @@ export interface NetworkCluster {
   selfId: string;
   core: Pick<ClusterCore, "networkMembers" | "root" | "isStopped">;
   subnets: Pick<Subnets, "of" | "isAddressOf" | "claimed" | "listen">;
+  /** Notified of each new {@linkcode PrivateNetworks.directory}. */
+  changes: Pick<Changes, "notify">;
   /** Resolves once this node has had the time to receive the states of all live nodes. Rejects if `signal` aborts. */
   joined: (signal: AbortSignal) => Promise<void>;
 }
@@ -221,6 +224,7 @@ export class PrivateNetworks implements AsyncDisposable {
     );
     this.#directory = directory;
     this.#isReady = true;
+    cluster.changes.notify();
     // Do not await this update of the name server, so that a hung proxy process cannot delay the update of
     // the kernel's rules. DNS queries wait until the name server has the new names.
     void this.#setNames({

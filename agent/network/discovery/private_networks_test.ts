@@ -48,6 +48,7 @@ async function start(
   });
   const root = (id: string) => known.has(id) ? {} : undefined;
   networks.follow({
+    changes: { notify() {} },
     selfId: SELF,
     core: {
       networkMembers: () => members,

@@ -2,21 +2,20 @@ import type { RequestListener } from "node:http";
 import { getRequestListener } from "@hono/node-server";
 import { Mutex } from "async-mutex";
 import { type Context, Hono, type MiddlewareHandler } from "hono";
-import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { LogEvent } from "../logs/types.ts";
 import { dockerId } from "../../spec/docker/docker_id.ts";
 import type { Container } from "./containers.ts";
 import { type ContainerWatch, eventMessage } from "./events.ts";
 import { containerFilters, EVENT_FILTERS, NETWORK_FILTERS, parseFilters } from "./filters.ts";
+import { streamResponse } from "./response_stream.ts";
 import { logFrames, statsStream } from "./streams.ts";
 import { detailsOf, networkOf, type Sample, summaryOf } from "./views.ts";
 
 const API_VERSION = "1.44";
 /** The release of Docker that introduced {@linkcode API_VERSION}. Some clients reject older releases. */
 const DOCKER_VERSION = "25.0.0";
-/** How often an open stream of the emulated Docker API checks whether it should end, in milliseconds. */
-const STREAM_CHECK_MS = 1_000;
 /**
  * Rate limit of the emulated Docker API: after each request, the client must wait this many times as long as
  * the request took.
@@ -149,15 +148,16 @@ function limitTimeShare(): MiddlewareHandler {
 }
 
 function logs(c: Context, options: DockerApiOptions & { container: Container }): Response {
-  const { container, watch } = options;
+  const { container, watch, isGranted } = options;
   const tail = /^\d{1,9}$/.test(c.req.query("tail") ?? "") ? Number(c.req.query("tail")) : undefined;
   const follow = isSet(c, "follow") && container.state === "running";
   const query = { follow, tail, sinceMs: timeParameter(c, "since"), untilMs: timeParameter(c, "until") };
   const format = { hasTerminal: container.request.tty, hasTimestamps: isSet(c, "timestamps") };
-  return stream(c, {
+  return streamResponse(c, {
     type: `application/vnd.docker.${format.hasTerminal ? "raw" : "multiplexed"}-stream`,
-    isWanted: () =>
-      options.isGranted() && (!follow || watch.current().get(container.id)?.state === "running"),
+    watch,
+    isGranted,
+    isOver: () => follow && watch.current().get(container.id)?.state !== "running",
     async *read(signal) {
       if (!isSet(c, "stdout")) return;
       const events = options.readLogs(container, { ...query, signal });
@@ -168,8 +168,9 @@ function logs(c: Context, options: DockerApiOptions & { container: Container }):
 
 function stats(c: Context, options: DockerApiOptions & { container: Container }): Response {
   const isStream = c.req.query("stream") === undefined || isSet(c, "stream");
-  return stream(c, {
-    isWanted: options.isGranted,
+  return streamResponse(c, {
+    watch: options.watch,
+    isGranted: options.isGranted,
     async *read(signal) {
       const find = () => options.watch.current().get(options.container.id);
       // If the client wants a single response, send the second sample, because computing the CPU load needs
@@ -187,40 +188,15 @@ function stats(c: Context, options: DockerApiOptions & { container: Container })
 function events(c: Context, { watch, isGranted }: DockerApiOptions): Response {
   const matches = parseFilters(c.req.query("filters"), EVENT_FILTERS);
   const range = { sinceMs: timeParameter(c, "since"), untilMs: timeParameter(c, "until") };
-  return stream(c, {
-    isWanted: isGranted,
+  return streamResponse(c, {
+    watch,
+    isGranted,
     async *read(signal) {
       for await (const event of watch.follow({ ...range, signal })) {
         if (matches(event)) yield jsonLine(eventMessage(event));
       }
     },
   });
-}
-
-/**
- * Returns a response that calls `read` for the next chunk only when the client has received the previous
- * chunk. The response ends when the client disconnects, or soon after `isWanted` returns false.
- */
-function stream(c: Context, { type = "application/json", isWanted, read }: {
-  type?: string;
-  isWanted(): boolean;
-  read(signal: AbortSignal): AsyncIterable<Uint8Array>;
-}): Response {
-  async function* chunks() {
-    const unwanted = new AbortController();
-    using scope = new AbortScope([c.req.raw.signal, unwanted.signal]);
-    const timer = setInterval(() => isWanted() || unwanted.abort(), STREAM_CHECK_MS);
-    scope.signal.addEventListener("abort", () => clearInterval(timer));
-    try {
-      yield* read(scope.signal);
-    } catch (error) {
-      if (!scope.signal.aborted) throw error;
-    } finally {
-      clearInterval(timer);
-    }
-  }
-  const body = c.req.method === "HEAD" ? null : ReadableStream.from(chunks());
-  return c.newResponse(body, 200, { "Content-Type": type, "Transfer-Encoding": "chunked" });
 }
 
 /**

@@ -6,6 +6,8 @@ import type { AddressInfo } from "node:net";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { Channel } from "../../../runtime/lib/channel.ts";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
@@ -14,8 +16,9 @@ import { Directory } from "../../network/discovery/directory.ts";
 import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
 import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";
 import { Containers, type ContainersOptions } from "./containers.ts";
-import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
+import { ContainerWatch, LIST_INTERVAL_MS, MAX_EVENTS } from "./events.ts";
 import { containerFilters, parseFilters } from "./filters.ts";
+import { DRAIN_MS } from "./response_stream.ts";
 import { logFrames } from "./streams.ts";
 
 function revision(color: string, { isListed = true, replicaIds = ["a"] } = {}) {
@@ -38,6 +41,9 @@ class Shop {
   availability: Availability = "serving";
   isGranted = true;
   writes = 0;
+  lists = 0;
+  readonly cluster = new Changes();
+  readonly log = new Channel<string>("log");
   changed = (_name: string) => {};
   readonly #containers = new Containers({
     core: { list: () => this.#instances(), availabilityOf: () => this.availability },
@@ -52,17 +58,28 @@ class Shop {
     discovery: { directory: new Directory() },
   });
   readonly list = () => this.#containers.list({ networks: [] });
-  readonly watch = new ContainerWatch(this.list);
+  readonly watch = new ContainerWatch(() => {
+    this.lists++;
+    return this.list();
+  }, this.cluster);
   readonly api = dockerApi(fake<DockerApiOptions>({
     watch: this.watch,
     node: { id: "1", name: "n1", version: "1", memoryBytes: 1 },
     isGranted: () => this.isGranted,
     onWrite: () => this.writes++,
+    readLogs: ({ logName }, { signal }) => this.#lines(logName, signal),
   }));
 
   deploy(serving: Shop["serving"], desired = serving): void {
     Object.assign(this, { serving, desired });
     this.changed("shop");
+    this.cluster.notify();
+  }
+
+  async *#lines(name: string, signal: AbortSignal) {
+    for await (const line of this.log.read(signal)) {
+      yield { case: "lines" as const, value: { name, data: Buffer.from(line) } };
+    }
   }
 
   #instances(): ListedInstance[] {
@@ -179,7 +196,7 @@ Deno.test("a change of VIRTUAL_HOST is an event at which a proxy reads the conta
   shop.deploy(siteWith(["VIRTUAL_HOST=a.test"]));
   shop.watch.current();
   shop.deploy(siteWith(["VIRTUAL_HOST=b.test"]));
-  await time.tick(POLL_MS);
+  await time.tick(LIST_INTERVAL_MS);
   const events = await Array.fromAsync(
     shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }),
   );
@@ -268,7 +285,7 @@ Deno.test("a client that lists and then subscribes misses no change of labels", 
   const shop = new Shop();
   shop.watch.current();
   shop.deploy(revision("blue"));
-  await time.tick(POLL_MS);
+  await time.tick(LIST_INTERVAL_MS);
   const events = await Array.fromAsync(
     shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }),
   );
@@ -282,6 +299,57 @@ Deno.test("an event stream that falls too far behind is closed", async () => {
   const shop = new Shop();
   const next = shop.watch.follow({ signal: new AbortController().signal }).next();
   shop.deploy(revision("red", { replicaIds: Array.from({ length: MAX_EVENTS }, (_, i) => `${i}`) }));
-  await time.tick(POLL_MS);
+  await time.tick(LIST_INTERVAL_MS);
   assert.equal((await next).done, true);
+});
+
+const FOLLOW = "/containers/shop-web-1/logs?follow=1&stdout=1";
+
+Deno.test("open streams list nothing until the cluster changes, and then only once", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  const texts = [];
+  for (const path of [FOLLOW, "/events", "/events"]) texts.push((await shop.api.request(path)).text());
+  await time.tick(1_000);
+  shop.lists = 0;
+  await time.tick(60_000);
+  assert.equal(shop.lists, 0);
+  shop.deploy(revision("green"));
+  shop.deploy(revision("blue"));
+  await time.tick(1);
+  assert.equal(shop.lists, 1);
+  shop.isGranted = false;
+  shop.cluster.notify();
+  await time.tick(LIST_INTERVAL_MS);
+  const [, , events] = await Promise.all(texts);
+  assert.equal(JSON.parse(events).Actor.Attributes.color, "blue");
+  assert.equal(shop.cluster.listeners, 0);
+});
+
+Deno.test("an event stream gets a change that the client's last list has just missed", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  shop.watch.current();
+  shop.deploy(revision("blue"));
+  const signal = new AbortController().signal;
+  const events = Array.fromAsync(shop.watch.follow({ untilMs: Date.now() + 5_000, signal }));
+  await time.tick(5_000);
+  assert.deepEqual((await events).map(({ action }) => action), ["start"]);
+});
+
+Deno.test("the log of an exited container ends only when a slow client has all lines", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  const body = (await shop.api.request(FOLLOW)).body!.values();
+  const first = body.next();
+  shop.status = "failed";
+  shop.cluster.notify();
+  await time.tick(DRAIN_MS / 2);
+  for (const line of ["a", "b", "c"]) shop.log.push(line);
+  await first;
+  await time.tick(10 * DRAIN_MS);
+  shop.log.push("d");
+  const rest = Array.fromAsync(body, (frame) => Buffer.from(frame).subarray(8).toString());
+  await time.tick(2 * DRAIN_MS);
+  assert.deepEqual(await rest, ["b", "c", "d"]);
 });

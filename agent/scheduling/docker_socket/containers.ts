@@ -76,7 +76,7 @@ export interface ContainersOptions {
 export class Containers {
   readonly #options: ContainersOptions;
   /**
-   * Cache of the container descriptions, by application name. Decoding all revisions at every poll would be
+   * Cache of the container descriptions, by application name. Decoding all revisions for every list would be
    * slow.
    */
   readonly #described = new Map<string, Description[]>();

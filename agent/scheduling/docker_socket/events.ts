@@ -1,12 +1,10 @@
 import { isDeepStrictEqual } from "node:util";
-import { sleep } from "../../../runtime/lib/async.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import { Alarm, Changes } from "../../../runtime/lib/changes.ts";
 import type { Container } from "./containers.ts";
 
-/**
- * How often the list of containers that a Docker API client sees is recomputed while the client uses it, in
- * milliseconds.
- */
-export const POLL_MS = 250;
+/** How long the list of containers that a Docker API client sees is reused, in milliseconds. */
+export const LIST_INTERVAL_MS = 250;
 /**
  * Longest expected time between a Docker API client listing the containers and subscribing to events, in
  * milliseconds.
@@ -24,23 +22,63 @@ export interface ContainerEvent {
 
 /**
  * One client's view of the containers. Derives events by comparing each list with the previous list. The list
- * is computed at most once per {@linkcode POLL_MS}, however many requests and streams the client has.
+ * is computed for requests, and after changes of the cluster while the client has open streams. Each of the two
+ * causes it at most once per {@linkcode LIST_INTERVAL_MS}, however many requests and streams there are.
  */
 export class ContainerWatch {
   readonly #list: () => Container[];
+  readonly #cluster: Pick<Changes, "listen">;
+  readonly #updates = new Changes();
+  /** The subscription to the cluster's changes, which exists while `#updates` has listeners. */
+  #following?: { alarm: Alarm; subscription: Disposable };
   readonly #events: ContainerEvent[] = [];
   /** Number of events that were dropped from the start of `#events`. */
   #dropped = 0;
   #containers?: ReadonlyMap<string, Container>;
   #listedMs = -Infinity;
+  #isStale = false;
 
-  constructor(list: () => Container[]) {
+  /** `cluster` reports when the result of `list` may have changed. */
+  constructor(list: () => Container[], cluster: Pick<Changes, "listen">) {
     this.#list = list;
+    this.#cluster = cluster;
   }
 
   /** Returns the current containers by id. */
   current(): ReadonlyMap<string, Container> {
-    if (performance.now() - this.#listedMs < POLL_MS) return this.#containers!;
+    const isFresh = !this.#isStale && performance.now() - this.#listedMs < LIST_INTERVAL_MS;
+    return isFresh ? this.#containers! : this.#update();
+  }
+
+  /**
+   * Calls `listener` soon, and again after each change of the cluster, until the result is disposed. At each
+   * call, {@linkcode current} includes the change.
+   */
+  listen(listener: () => void): Disposable {
+    const listening = this.#updates.listen(listener);
+    this.#following ??= this.#followCluster();
+    // The reused list may lack a change from before the subscription.
+    this.#following.alarm.set(this.#listedMs + LIST_INTERVAL_MS - performance.now());
+    return {
+      [Symbol.dispose]: () => {
+        listening[Symbol.dispose]();
+        if (this.#updates.listeners > 0) return;
+        this.#following?.alarm[Symbol.dispose]();
+        this.#following?.subscription[Symbol.dispose]();
+        this.#following = undefined;
+      },
+    };
+  }
+
+  #followCluster(): { alarm: Alarm; subscription: Disposable } {
+    const alarm = new Alarm(() => {
+      this.#isStale = true;
+      this.#updates.notify();
+    }, { intervalMs: LIST_INTERVAL_MS });
+    return { alarm, subscription: this.#cluster.listen(() => alarm.set()) };
+  }
+
+  #update(): ReadonlyMap<string, Container> {
     const after = new Map(this.#list().map((container) => [container.id, container]));
     const before = this.#containers ?? after;
     const atMs = Date.now();
@@ -51,6 +89,7 @@ export class ContainerWatch {
     }
     this.#dropped += this.#events.splice(0, this.#events.length - MAX_EVENTS).length;
     this.#listedMs = performance.now();
+    this.#isStale = false;
     return this.#containers = after;
   }
 
@@ -64,14 +103,21 @@ export class ContainerWatch {
   ): AsyncGenerator<ContainerEvent> {
     if (performance.now() - this.#listedMs > RECENT_MS) this.current();
     let next = this.#dropped + (sinceMs === undefined ? this.#events.length : 0);
+    let wake = () => {};
+    using stack = new DisposableStack();
+    stack.use(this.listen(() => wake()));
+    const end = stack.use(new Alarm(() => wake(), { intervalMs: 0 }));
+    signal.addEventListener("abort", () => stack.dispose(), { once: true });
     while (true) {
+      const woken = new Promise<void>((resolve) => wake = resolve);
       this.current();
       if (next < this.#dropped) return;
       const events = this.#events.slice(next - this.#dropped);
       next += events.length;
       yield* events.filter(({ atMs }) => atMs >= (sinceMs ?? 0) && atMs <= untilMs);
       if (Date.now() >= untilMs) return;
-      await sleep(POLL_MS, signal);
+      end.set(untilMs - Date.now());
+      await untilAborted(woken, signal);
     }
   }
 }

@@ -14,6 +14,7 @@ import {
   WorkloadStatsSchema,
 } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { CLIENT } from "../../rpc/principal.ts";
 import { DOCKER_SOCKET } from "../../spec/grants.ts";
@@ -29,6 +30,8 @@ import { ContainerWatch } from "./events.ts";
 
 export interface DockerSocketOptions extends ContainersOptions {
   apps: ContainersOptions["apps"] & Pick<AppStore, "isGranted">;
+  /** Reports the changes of the containers and of the grants. */
+  changes: Pick<Changes, "listen">;
   node: Omit<DockerApiOptions["node"], "memoryBytes">;
   engine: Pick<ContainerEngine, "dockerSockets" | "memory">;
   manager: Pick<WorkloadManager, "find">;
@@ -71,7 +74,7 @@ function clientOptions(
     ({ values, signal, requestHeader: new Headers() }) as HandlerContext;
   return {
     node: { ...options.node, memoryBytes: engine.memory.totalBytes() },
-    watch: new ContainerWatch(() => containers.list({ networks: networks() })),
+    watch: new ContainerWatch(() => containers.list({ networks: networks() }), options.changes),
     isGranted() {
       const own = request();
       return own !== undefined && apps.isGranted(owningApplication(own) ?? "", DOCKER_SOCKET);

@@ -1,4 +1,6 @@
 import type { ReadLogsRequest } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { Alarm } from "../../../runtime/lib/changes.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { FanIn } from "./merge.ts";
 import { type NodeReader, offsetOn } from "./node_reader.ts";
@@ -7,15 +9,16 @@ import { failureReason, NODE_IS_DOWN } from "./survey.ts";
 import type { ListedLog, LogEvent, LogRange, LogsOptions, LogSource, Missing } from "./types.ts";
 
 /**
- * How often a call that follows logs looks for new containers and reconnects to other nodes, in milliseconds.
+ * Minimum time between two searches for new containers and lost connections, in milliseconds. A call searches
+ * only after the cluster has changed, a read has ended, or a deadline has passed.
  */
-const SEARCH_INTERVAL_MS = 250;
+export const SEARCH_INTERVAL_MS = 250;
 /**
  * How long a log may be unreadable before the client is told, in milliseconds. An agent restart takes less.
  */
 export const SILENT_OUTAGE_MS = 10_000;
 
-export interface FollowOptions extends Pick<LogsOptions, "nodeId" | "core"> {
+export interface FollowOptions extends Pick<LogsOptions, "nodeId" | "core" | "changes"> {
   request: ReadLogsRequest;
   reader: Pick<NodeReader, "read" | "nodeName">;
   /** Where to continue reading each log whose existing lines have already been sent. */
@@ -47,22 +50,16 @@ interface Follower {
  */
 export async function* followLogs(selection: Selection, options: FollowOptions): AsyncGenerator<LogEvent> {
   await using following = new Following(selection, options);
-  let searchedMs = -Infinity;
-  const timer = setInterval(() => following.events.wake(), SEARCH_INTERVAL_MS);
-  try {
-    for (;;) {
-      // If the agent is stopping, fail the call. A normal end would tell the client that the logs are
-      // complete.
-      options.signal.throwIfAborted();
-      if (performance.now() - searchedMs >= SEARCH_INTERVAL_MS / 2) {
-        searchedMs = performance.now();
-        yield* following.search();
-      }
-      if (following.isOver()) return;
-      yield* following.events.receive();
-    }
-  } finally {
-    clearInterval(timer);
+  using _changes = options.changes.listen(() => following.searchSoon());
+  using scope = new AbortScope([options.signal]);
+  scope.signal.addEventListener("abort", () => following.events.wake());
+  for (;;) {
+    // If the agent is stopping, fail the call. A normal end would tell the client that the logs are
+    // complete.
+    options.signal.throwIfAborted();
+    if (following.isSearchDue) yield* following.search();
+    if (following.isOver()) return;
+    yield* following.events.receive();
   }
 }
 
@@ -75,6 +72,11 @@ class Following implements AsyncDisposable {
   readonly #closed = new AbortController();
   /** Whether the selection had ended before the last search, so that the search has found all of its logs. */
   #isSelectionOver = false;
+  #isSearchDue = true;
+  readonly #alarm = new Alarm(() => {
+    this.#isSearchDue = true;
+    this.events.wake();
+  }, { intervalMs: SEARCH_INTERVAL_MS });
 
   constructor(selection: Selection, options: FollowOptions) {
     this.#selection = selection;
@@ -95,11 +97,21 @@ class Following implements AsyncDisposable {
     }
   }
 
+  get isSearchDue(): boolean {
+    return this.#isSearchDue;
+  }
+
+  searchSoon(): void {
+    this.#alarm.set();
+  }
+
   /**
    * Looks for containers whose logs should be followed, and starts reading them. Returns the events that tell
    * the client which logs are currently unavailable.
    */
   search(): LogEvent[] {
+    this.#isSearchDue = false;
+    if (!this.#hasExpired) this.#alarm.set(Number(this.#options.request.untilMs ?? Infinity) - Date.now());
     this.#isSelectionOver = this.#selection.isOver(this.#options.request);
     for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
       const key = keyOf(source);
@@ -130,6 +142,7 @@ class Following implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closed.abort();
+    this.#alarm[Symbol.dispose]();
     this.events[Symbol.dispose]();
     await Promise.all(this.#reads);
   }
@@ -157,7 +170,10 @@ class Following implements AsyncDisposable {
     const isDown = !this.#isReachable(follower);
     if (isDown) follower.outage ??= { sinceMs: performance.now(), reason: NODE_IS_DOWN, isReported: false };
     const { outage, source: { nodeId, name } } = follower;
-    if (outage === undefined || outage.isReported || performance.now() - outage.sinceMs < SILENT_OUTAGE_MS) {
+    if (outage === undefined || outage.isReported) return [];
+    const silentMs = outage.sinceMs + SILENT_OUTAGE_MS - performance.now();
+    if (silentMs > 0) {
+      this.#alarm.set(silentMs);
       return [];
     }
     outage.isReported = true;
@@ -172,6 +188,7 @@ class Following implements AsyncDisposable {
     follower.state = "reading";
     const read = this.#read(follower).finally(() => {
       this.#reads.delete(read);
+      this.searchSoon();
       this.events.wake();
     });
     this.#reads.add(read);

@@ -1,6 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ReadLogsResponseSchema } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -14,6 +15,8 @@ import type { LocalWorkloads } from "../forwarding/workload_service.ts";
 export interface LogsOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "list" | "isStopped">;
+  /** Reports the changes of `core`, `apps` and `schedules`. */
+  changes: Pick<Changes, "listen">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   network: Pick<PeerNetwork, "client">;
   engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;

@@ -72,6 +72,7 @@ export class ClusterCore {
   readonly #derive: Derive;
   readonly #recordsDigest: () => bigint;
   #refusalReportedMs = -Infinity;
+  #changeCount = 0;
   #local: LocalState | undefined;
   #selfMember: ClusterMember | undefined;
   #members: KnownMembers | undefined;
@@ -191,6 +192,7 @@ export class ClusterCore {
   members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#selfMember = members.find(({ id }) => id === this.#context.selfId);
+      this.#changeCount++;
       const change = applyMembers(this.#context, members, this.#members);
       this.#members = change.known;
       if (change.isRingChanged) this.#context.ring.changed();
@@ -653,6 +655,14 @@ export class ClusterCore {
     return this.#context.absent.leftBehind;
   }
 
+  /**
+   * A number that grows whenever a workload's instances, tombstone or availability, the members, or a node's
+   * reachability may have changed. Heartbeats leave it unchanged.
+   */
+  get changeCount(): number {
+    return this.#changeCount;
+  }
+
   /** Version of this node's state. */
   get version(): StateVersion {
     return this.#context.own.at;
@@ -722,6 +732,7 @@ export class ClusterCore {
     this.#heartbeats.tick();
     if (touched.size > 0) this.#checkTouched();
     for (const id of this.#unavailability.update(nowMs)) {
+      this.#changeCount++;
       this.#routes.touch(id);
       this.#networks.touch(id);
     }
@@ -735,6 +746,7 @@ export class ClusterCore {
   #checkTouched(): void {
     const { nowMs, touched } = this.#context;
     for (const id of touched) {
+      this.#changeCount++;
       this.#duplicates.check(id, nowMs);
       this.#names.check(id, nowMs);
       this.#stopped.check(id);
@@ -760,6 +772,7 @@ export class ClusterCore {
   }
 
   #lifeChanged(view: NodeView): void {
+    this.#changeCount++;
     const fault = view.hasBadLink ? `counts as failed: ${conditionText(["network"])}` : "sends no heartbeats";
     const change = view.life === "live" ? "sends heartbeats again" : fault;
     this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
