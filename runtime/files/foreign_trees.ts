@@ -45,6 +45,9 @@ export const OPENAT2 = {
   unresolved: { resolve: RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, flags: O_NOFOLLOW },
 } as const;
 
+/** The argument `struct open_how` of openat2(2): flags, mode and resolve. Allocating it costs as much as the call. */
+const OPEN_HOW = new BigUint64Array(3);
+
 const REASONS: Readonly<Record<number, string>> = {
   2: "it does not exist",
   13: "permission denied",
@@ -218,9 +221,12 @@ function openAt(
   },
 ): ForeignFile {
   const name = typeof path === "string" ? cString(path) : Uint8Array.of(...path, 0);
-  const how = new Uint8Array(BigUint64Array.of(OPENAT2.flags | flags, 0n, resolve).buffer);
+  OPEN_HOW[0] = OPENAT2.flags | flags;
+  OPEN_HOW[2] = resolve;
   for (let attempt = 1;; attempt++) {
-    const fd = Number(libc.syscallWithTwoBuffers(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
+    const fd = Number(
+      libc.syscallWithTwoBuffers(SYS_OPENAT2, directory, name, OPEN_HOW, BigInt(OPEN_HOW.byteLength)),
+    );
     if (fd >= 0) return new ForeignFile(fd);
     const errno = lastErrno();
     if (errno === EAGAIN && attempt < MAX_ATTEMPTS) continue;

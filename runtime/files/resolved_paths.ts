@@ -11,7 +11,8 @@ import { type ForeignFile, openWithoutLinks, PathError } from "./foreign_trees.t
 
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
-const CHUNK_BYTES = 65_536;
+/** Buffer for synchronous reads. Allocating one costs more than reading a small file. */
+const SCRATCH = new Uint8Array(65_536);
 /** Matches device files that belong to the operating system, such as /dev/null. */
 const SYSTEM_DEVICE = /^\/(dev\/(?!shm\/)|proc\/self\/fd\/)/;
 const [EPERM, ENOSYS, ELOOP] = [1, 38, 40];
@@ -112,15 +113,14 @@ class OpenedPath implements Disposable {
   /** Reads a file or pipe. Throws an Error if it has more than `maxBytes`. */
   read(maxBytes: number): Uint8Array<ArrayBuffer> {
     using file = this.#open();
-    const chunks: Uint8Array[] = [];
+    const chunks: Uint8Array<ArrayBuffer>[] = [];
     let size = 0;
     while (true) {
-      const chunk = new Uint8Array(CHUNK_BYTES);
-      const count = file.readSync(chunk);
-      if (count === null) return concatBytes(chunks);
+      const count = file.readSync(SCRATCH);
+      if (count === null) return chunks.length === 1 ? chunks[0] : concatBytes(chunks);
       size += count;
       if (size > maxBytes) throw new Error(`it has more than ${maxBytes} bytes`);
-      chunks.push(chunk.subarray(0, count));
+      chunks.push(SCRATCH.slice(0, count));
     }
   }
 
@@ -129,13 +129,16 @@ class OpenedPath implements Disposable {
     return this.#open().readable;
   }
 
-  /** Yields the entries of a directory, ordered by name. `linkname` is the target of a symbolic link. */
-  *entries(): Generator<{ name: string; stat: Deno.FileInfo; linkname?: string }> {
-    for (const name of Array.from(Deno.readDirSync(this.#ownPath), ({ name }) => name).sort()) {
-      const path = `${this.#ownPath}/${name}`;
-      const stat = Deno.lstatSync(path);
-      yield { name, stat, linkname: stat.isSymlink ? Deno.readLinkSync(path) : undefined };
-    }
+  /** Returns the entries of a directory, ordered by name. */
+  entries(): Deno.DirEntry[] {
+    return Array.from(Deno.readDirSync(this.#ownPath)).sort((a, b) => a.name < b.name ? -1 : 1);
+  }
+
+  /** Examines an entry of a directory without following it. `linkname` is the target of a symbolic link. */
+  examine(name: string): { stat: Deno.FileInfo; linkname?: string } {
+    const path = `${this.#ownPath}/${name}`;
+    const stat = Deno.lstatSync(path);
+    return { stat, linkname: stat.isSymlink ? Deno.readLinkSync(path) : undefined };
   }
 
   [Symbol.dispose](): void {

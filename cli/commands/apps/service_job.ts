@@ -149,7 +149,7 @@ async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interr
   });
   application.sources!.copies = unseeded.map(originOf);
   const preparation = { ...job, application, notes: new NotePrinter({ io, isVerbose: options.verbose }) };
-  const volumeNodes = await validate(preparation);
+  const { volumeNodes } = await validate(preparation);
   if (builds.length > 0) await build(builds, preparation);
   for (const image of mounts.images) await sendImage(image, job);
   await seedPaths(unseeded, { ...preparation, volumeNodes });

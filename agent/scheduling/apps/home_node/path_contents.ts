@@ -3,10 +3,13 @@
  * be free of symbolic links. Links inside a directory are preserved, as in a bind mount.
  */
 
+import type { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
-import { basename, join } from "node:path";
+import { basename } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { pipeline } from "node:stream/promises";
+// @ts-types="@types/tar-stream"
+import type { Headers, Pack } from "tar-stream";
 import type { ContentFile } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_CONTENT_BYTES } from "../core/limits.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
@@ -15,6 +18,8 @@ import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_pa
 const BLOCK_BYTES = 512;
 /** Name length, in bytes, from which a tar entry needs an extended header. */
 const LONG_NAME_BYTES = 100;
+/** Size up to which a file is read at once, in bytes. A stream costs much more than reading a small file. */
+export const WHOLE_FILE_BYTES = 256 << 10;
 /** Placeholder files that exist only to make Git keep an empty directory. */
 const PLACEHOLDERS = [".gitkeep", ".keep", ".gitignore"];
 
@@ -28,6 +33,8 @@ export interface Entry {
   path: string;
   stat: Deno.FileInfo;
   linkname?: string;
+  /** The content of a small file, if it was requested. */
+  data?: Uint8Array;
 }
 
 /**
@@ -41,11 +48,12 @@ export interface SmallContent {
 
 /**
  * Yields `path` as an entry called `name`, and then all entries below it in a fixed order. Skips special
- * files such as sockets. Yields nothing if the path is missing.
+ * files such as sockets. Yields nothing if the path is missing. With `hasData`, also reads the small files in
+ * directories, which is faster than opening them again later.
  */
-export function* entriesAt(path: string, name = "."): Generator<Entry> {
+export function* entriesAt(path: string, name = ".", { hasData = false } = {}): Generator<Entry> {
   const stat = statAt(path);
-  if (stat !== undefined) yield* walk({ name, path, stat });
+  if (stat !== undefined) yield* walk({ name, path, stat }, { hasData });
 }
 
 /** Whether a path is small enough for {@linkcode smallContent}. Stops scanning once the limit is exceeded. */
@@ -73,7 +81,7 @@ export async function smallContent(path: string): Promise<SmallContent | undefin
     using file = openFile(path);
     return { data: file.read(MAX_CONTENT_BYTES), access: accessOf(file.stat), isDirectory: false };
   }
-  const data = await buffer(archiveOf(entriesAt(path).drop(1), { hasTimes: false }));
+  const data = await buffer(archiveOf(entriesAt(path, ".", { hasData: true }).drop(1), { hasTimes: false }));
   return { data, access: { uid: 0, gid: 0, mode: 0o755 }, isDirectory: true };
 }
 
@@ -104,15 +112,13 @@ export function archiveOf(
   entries: IteratorObject<Entry>,
   { hasTimes }: { hasTimes: boolean },
 ): AsyncGenerator<Uint8Array> {
-  return tarOf(entries.map(({ name, path, stat, linkname }) => {
-    const header = { name, linkname, ...accessOf(stat) };
-    if (!stat.isFile) return { ...header, type: stat.isDirectory ? "directory" : "symlink" };
-    return {
-      ...header,
-      size: stat.size,
-      mtime: hasTimes ? stat.mtime! : undefined,
-      data: chunksOf(path),
-    };
+  return tarOf(entries.map(({ name, path, stat, linkname, data }) => {
+    const { uid, gid, mode } = accessOf(stat);
+    if (!stat.isFile) {
+      return { name, linkname, uid, gid, mode, type: stat.isDirectory ? "directory" : "symlink" };
+    }
+    const mtime = hasTimes ? stat.mtime! : undefined;
+    return { name, uid, gid, mode, size: stat.size, mtime, data: data ?? chunksOf(path) };
   }));
 }
 
@@ -133,7 +139,7 @@ interface TarEntry extends Partial<FileAccess> {
   linkname?: string;
   mtime?: Date;
   size?: number;
-  data?: Iterable<Uint8Array> | AsyncIterable<Uint8Array>;
+  data?: Uint8Array | AsyncIterable<Uint8Array>;
 }
 
 /** Yields a tar archive. Reads the entries only as fast as the archive is consumed. */
@@ -142,9 +148,11 @@ export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8A
   const { pack } = await import("tar-stream"); // imported on demand, because few applications send directories
   const archive = pack();
   const write = async () => {
-    for (const { data, mtime = new Date(0), ...header } of entries) {
-      const sink = archive.entry({ ...header, mtime });
-      if (data !== undefined) await pipeline(data, sink);
+    for (const { name, type, linkname, uid, gid, mode, size, mtime = new Date(0), data } of entries) {
+      const header = { name, type, linkname, uid, gid, mode, size, mtime };
+      if (data === undefined) archive.entry(header);
+      else if (data instanceof Uint8Array) await addWhole(archive, { header, data });
+      else await pipeline(data, archive.entry(header));
     }
     archive.finalize();
   };
@@ -157,14 +165,36 @@ export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8A
   }
 }
 
-function* walk(entry: Entry): Generator<Entry> {
+/** Adds a file to an archive. Resolves when the archive has room for more. */
+function addWhole(archive: Pack, { header, data }: { header: Headers; data: Uint8Array }): Promise<void> {
+  return new Promise((resolve, reject) => {
+    archive.entry(header, data as Buffer, (error) => error ? reject(error) : resolve()).on("error", reject);
+  });
+}
+
+function* walk(entry: Entry, options: { hasData: boolean }): Generator<Entry> {
   const { isFile, isDirectory, isSymlink } = entry.stat;
   if (isFile || isDirectory || isSymlink) yield entry;
   if (!isDirectory) return;
   using directory = openPath({ realPath: entry.path });
-  for (const { name, ...rest } of directory.entries()) {
-    yield* walk({ ...rest, name: join(entry.name, name), path: join(entry.path, name) });
+  const namePrefix = entry.name === "." ? "" : `${entry.name}/`;
+  const pathPrefix = entry.path.replace(/\/?$/, "/");
+  for (const child of directory.entries()) {
+    const name = namePrefix + child.name;
+    const path = pathPrefix + child.name;
+    if (child.isFile && options.hasData) yield fileEntry({ name, path });
+    else yield* walk({ name, path, ...directory.examine(child.name) }, options);
   }
+}
+
+/** Returns the entry of a regular file, with its content if the file is small. */
+function fileEntry({ name, path }: Pick<Entry, "name" | "path">): Entry {
+  using file = openFile(path);
+  const { stat } = file;
+  if (stat.size > WHOLE_FILE_BYTES) return { name, path, stat };
+  const data = file.read(2 * WHOLE_FILE_BYTES);
+  if (data.length !== stat.size) throw new Error(`${path} is being written; run the command again`);
+  return { name, path, stat, data };
 }
 
 /** Returns the metadata of a path, or undefined if it does not exist. */

@@ -42,16 +42,17 @@ export interface Preparation extends DeployFields {
 
 /**
  * Has the agent validate the application, and throws if it is rejected. Returns the planned node of each new
- * volume, by volume name. For `onlyConverts`, see `DeployRequest.only_converts`.
+ * volume, by volume name, and whether all services stay as they are. For `onlyConverts`, see `DeployRequest.only_converts`.
  */
 export async function validate(
   preparation: Preparation,
   { onlyConverts = false } = {},
-): Promise<Record<string, string>> {
+): Promise<{ volumeNodes: Record<string, string>; isUnchanged: boolean }> {
   const { api, action, application, services, pullPolicy, keepsBuilds, copies, takeOver, interrupt } =
     preparation;
   const call = { signal: interrupt.signal, timeoutMs: onlyConverts ? 0 : CALL_TIMEOUT_MS };
   let volumeNodes = {};
+  let isUnchanged = false;
   try {
     for await (
       const { event } of api.client(AppService).deploy(
@@ -72,12 +73,14 @@ export async function validate(
         { ...call, headers: { [ALL_LABELS_HEADER]: "1" } },
       )
     ) {
-      if (event.case === "plan") volumeNodes = event.value.volumeNodes;
+      if (event.case !== "plan") continue;
+      volumeNodes = event.value.volumeNodes;
+      isUnchanged = event.value.changes.every((change) => change.action === "keep");
     }
   } catch (error) {
     throw interrupt.error(action, () => apiError(action, api, error));
   }
-  return volumeNodes;
+  return { volumeNodes, isUnchanged };
 }
 
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */

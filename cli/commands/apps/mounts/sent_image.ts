@@ -4,14 +4,16 @@
  */
 
 import { createHash } from "node:crypto";
-import { basename } from "node:path";
 import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { nextTurn } from "../../../../runtime/lib/async.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";
 import { archiveOf, entriesAt, tarOf } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";
+/** Amount of data after which signals and connections get a turn, in bytes. Small files are read synchronously. */
+const TURN_BYTES = 1 << 20;
 
 interface Descriptor {
   readonly mediaType: string;
@@ -29,27 +31,36 @@ export interface SentImage {
 }
 
 /**
- * Computes the image digests for a path by streaming all its files, without keeping them. Throws if a file
+ * Computes the image digests for a path by streaming all its files, without keeping them. Always reads the
+ * contents, because timestamps miss some changes, such as writes through a memory mapping. Throws if a file
  * cannot be read or put into an image.
  */
 export async function describeImage(path: string, name: string): Promise<SentImage> {
   const hash = createHash("sha256");
   let size = 0;
+  let pausedAt = 0;
   for await (const chunk of layerOf(path)) {
     hash.update(chunk);
     size += chunk.length;
+    if (size - pausedAt < TURN_BYTES) continue;
+    pausedAt = size;
+    await nextTurn();
   }
   const layer = { mediaType: `${MEDIA_TYPE}.layer.v1.tar`, digest: `sha256:${hash.digest("hex")}`, size };
   return { path, name, layer, digest: documentsOf(layer).manifest.descriptor.digest };
 }
 
 /**
- * Uploads an image. Skips the layer if the cluster already has it. Throws CommandError on failure, or if the
+ * Uploads an image. Skips the layer if the cluster already has it. `isDeployed` says that the current revision
+ * mounts the image, which protects it from garbage collection; nothing is then sent if the node has the image.
+ * Throws CommandError on failure, or if the
  * files have changed since {@linkcode describeImage}.
  */
 export async function sendImage(
-  { path, name, layer }: SentImage,
-  { api, interrupt, io }: Pick<SendOptions, "api" | "interrupt" | "io">,
+  { path, name, digest, layer }: SentImage,
+  { api, interrupt, io, isDeployed = false }: Pick<SendOptions, "api" | "interrupt" | "io"> & {
+    isDeployed?: boolean;
+  },
 ): Promise<void> {
   const action = `Cannot send "${printable(path)}"`;
   const { digests } = await api.client(ImageService).findBlobs(
@@ -57,6 +68,11 @@ export async function sendImage(
     interrupt.callOptions,
   )
     .catch(api.failure(action, interrupt));
+  if (isDeployed && digests.length > 0) {
+    const { images } = await api.client(ImageService).listImages({}, interrupt.callOptions)
+      .catch(api.failure(action, interrupt));
+    if (images.some((each) => each.name === `${name}:latest` && each.digest === digest)) return;
+  }
   const { config, manifest, index } = documentsOf(layer);
   const blobs = [config, manifest, ...digests.length > 0 ? [] : [{ descriptor: layer, data: layerOf(path) }]];
   const archive = tarOf([
@@ -77,8 +93,8 @@ export async function sendImage(
  * clients that a file has changed.
  */
 function layerOf(path: string): AsyncGenerator<Uint8Array> {
-  const entries = entriesAt(path, IMAGE_ENTRY).map((entry) => {
-    if (!basename(entry.name).startsWith(".wh.")) return entry;
+  const entries = entriesAt(path, IMAGE_ENTRY, { hasData: true }).map((entry) => {
+    if (!entry.name.includes("/.wh.")) return entry;
     throw new Error(
       `the name of ${entry.path} is reserved in images, where it marks a deleted file; rename it`,
     );
@@ -100,9 +116,9 @@ function documentsOf(layer: Descriptor) {
   };
 }
 
-function document(kind: string, fields: object): { descriptor: Descriptor; data: Uint8Array[] } {
+function document(kind: string, fields: object): { descriptor: Descriptor; data: Uint8Array } {
   const mediaType = `${MEDIA_TYPE}.${kind}.v1+json`;
   const data = new TextEncoder().encode(JSON.stringify({ mediaType, ...fields }));
   const digest = `sha256:${createHash("sha256").update(data).digest("hex")}`;
-  return { descriptor: { mediaType, digest, size: data.length }, data: [data] };
+  return { descriptor: { mediaType, digest, size: data.length }, data };
 }

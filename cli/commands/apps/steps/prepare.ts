@@ -133,12 +133,12 @@ async function checkAndBuild(
     pendingPaths: pendingPaths(mounts, { isDryRun }),
     interrupt,
   };
-  const volumeNodes = await validate(preparation);
+  const { volumeNodes, isUnchanged } = await validate(preparation);
   const transfers = await planTransfers(directories, { ...deployment, volumeNodes });
   await requireSpace(transfers, { ...deployment, requiredSpace, interrupt });
   if (isDryRun) return [];
   if (builds.length > 0) await build(builds, preparation);
-  for (const image of mounts.images) await sendImage(image, preparation);
+  for (const image of mounts.images) await sendImage(image, { ...preparation, isDeployed: isUnchanged });
   if (managedPlan.stoppedServices.length > 0) await validate(preparation, { onlyConverts: true });
   return [{ ...preparation, volumeNodes, transfers }];
 }
