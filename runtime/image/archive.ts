@@ -12,6 +12,8 @@ export type ArchiveEntry =
 
 /** Maximum number of entries in an image archive. With more, the load fails. */
 export const MAX_ARCHIVE_ENTRIES = 100_000;
+/** Size of decompressed chunks, in bytes. With the default of 16 KiB, passing them on costs more than decompressing them. */
+const DECOMPRESSED_BYTES = 256 << 10;
 
 /**
  * Yields the files and links of a tar archive in the order of the archive, without writing them to disk. Detects compression with
@@ -27,9 +29,9 @@ export async function* readArchive(
   const bytes = Readable.from(chained(first, input), { objectMode: false });
   const tar = extract();
   const stages = startsWith(first, [0x1f, 0x8b])
-    ? [createGunzip(), tar]
+    ? [createGunzip({ chunkSize: DECOMPRESSED_BYTES }), tar]
     : startsWith(first, [0x28, 0xb5, 0x2f, 0xfd])
-    ? [createZstdDecompress(), tar]
+    ? [createZstdDecompress({ chunkSize: DECOMPRESSED_BYTES }), tar]
     : [tar];
   // The rejection can be ignored here, because the loop below gets the same error from the tar stream.
   const flow = pipeline([bytes, ...stages] as unknown as [Readable, NodeJS.WritableStream], { signal })

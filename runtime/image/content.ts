@@ -7,15 +7,13 @@ import {
 } from "../../proto/gen/containerd/services/content/v1/content_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { exists } from "../lib/files.ts";
-import { ingestFile, keepIfIntact } from "./content_files.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
+import { inBlocks } from "./blocks.ts";
+import { acceptsFiles, blobPath, contentRoot, ingestPath, keepIfIntact } from "./content_files.ts";
+import { type BlobSource, IngestFile } from "./ingest_file.ts";
 import type { Wait } from "./retry.ts";
 
-/**
- * Size of each write to containerd's content store, in bytes. containerd accepts messages of up to 16 MiB.
- */
-const WRITE_BYTES = 1 << 20;
 /**
  * Minimum size in bytes for writing a blob directly to containerd's ingest file. Smaller blobs are written through containerd's
  * API.
@@ -31,25 +29,19 @@ export function ingestKey(digest: string): string {
   return `hypercore-${digest}`;
 }
 
-export interface IngestOptions {
+export interface IngestOptions extends BlobSource {
   client: ContainerdClient;
   leaseId: string;
   /**
    * Key that identifies this upload of a blob (an "ingest") in containerd. containerd permits only one writer
-   * per key at a time.
+   * per key at a time. Callers must not use a key concurrently either, because large blobs bypass that lock.
    */
   ref: string;
-  /** Expected size of the blob, in bytes. */
-  size: number;
-  /** Expected digest, verified by containerd; absent if it is not known in advance. */
+  /** Expected digest, which is verified before the commit; absent if it is not known in advance. */
   digest?: string;
   labels?: Record<string, string>;
   signal?: AbortSignal;
   wait: Wait;
-  /** Returns the data from `offset` on, so that an interrupted ingest can be resumed. */
-  source: (offset: number) => AsyncIterable<Uint8Array>;
-  /** Called with the number of bytes that containerd has received. */
-  onOffset?: (offset: number) => void;
 }
 
 /**
@@ -108,8 +100,10 @@ async function ingestKnown(
  * file if that is damaged.
  */
 async function ingestUnknown(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
+  const { client, signal } = options;
   const hash = createHash("sha256");
-  const digest = () => `sha256:${hash.copy().digest("hex")}`;
+  let digest: string | undefined;
+  const streamedDigest = () => `sha256:${hash.copy().digest("hex")}`;
   const source = async function* (offset: number) {
     for await (const chunk of options.source(offset)) {
       hash.update(chunk);
@@ -117,62 +111,76 @@ async function ingestUnknown(options: IngestOptions): Promise<{ digest: string; 
     }
     // Remove a damaged file of this blob now, because the commit that follows would not replace an existing
     // file.
-    await keepIfIntact(options.client, digest(), options.signal);
+    await keepIfIntact(client, streamedDigest(), signal);
   };
   try {
-    return await ingestOnce({ ...options, source });
+    using file = await writeFile(options);
+    if (file === undefined) return await writeAndCommit({ ...options, source });
+    digest = await file.digest(signal);
+    if (await acceptsFiles(client)) return await commitVerified(file, { ...options, digest });
+    await keepIfIntact(client, digest, signal);
+    return await writeAndCommit(options);
   } catch (error) {
-    await abandon(options.client, options.ref, error);
+    await abandon(client, options.ref, error);
     if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
-    return await ingestKnown({ ...options, digest: digest() });
+    return await ingestKnown({ ...options, digest: digest ?? streamedDigest() });
   }
+}
+
+async function ingestOnce(
+  options: IngestOptions & { digest: string },
+): Promise<{ digest: string; existed: boolean }> {
+  const { client, digest, signal } = options;
+  using file = await writeFile(options);
+  const isVerified = file !== undefined && await acceptsFiles(client) && await file.digest(signal) === digest;
+  return await (isVerified ? commitVerified(file, options) : writeAndCommit(options));
 }
 
 /**
  * Writes a large blob directly to the temporary file of containerd's ingest. This takes only a third of the CPU time of writes
- * through containerd's API. containerd then resumes the ingest from this file, as after an interruption. Does nothing if the file
- * is not accessible.
+ * through containerd's API. containerd can resume the ingest from this file, as after an interruption.
+ *
+ * Returns the file if this call has completed it. Does nothing if the file is not accessible.
  */
-async function writeFile(options: IngestOptions): Promise<void> {
+async function writeFile(options: IngestOptions): Promise<IngestFile | undefined> {
   const { client, ref, size, digest = "" } = options;
-  if (size < MIN_FILE_BYTES) return;
+  if (size < MIN_FILE_BYTES) return undefined;
   using session = new WriteSession(options);
   await session.ask({ action: WriteAction.STAT, ref, total: BigInt(size), expected: digest });
   await session.end();
-  const path = await ingestFile(client, ref);
-  if (path === undefined) return;
-  using file = await Deno.open(path, { write: true });
-  // Lock the file against other pulls of the same blob. If one of them has already committed the blob,
-  // containerd has renamed the file, and the check below keeps this pull from writing to it.
-  if (!await file.tryLock(true)) {
-    throw new RuntimeError("unavailable", `Cannot store content "${digest || ref}": its file is locked`);
-  }
-  let offset = await file.seek(0, Deno.SeekMode.End);
-  if (offset >= size || !await exists(path)) return;
-  options.onOffset?.(offset);
-  const write = async (data: Uint8Array) => {
-    for (let at = 0; at < data.length;) at += await file.write(data.subarray(at)).catch(notStored);
-    offset += data.length;
-    options.onOffset?.(offset);
-  };
-  const notStored = (cause: unknown): never => {
-    const code = /os error 28/.test(`${cause}`) ? "exhausted" : "failed";
-    throw new RuntimeError(code, `Cannot store content "${digest || ref}": ${reasonOf(cause)}`, { cause });
-  };
-  await using flush = new BackgroundFlush(await Deno.open(path));
-  const buffer = new WriteBuffer(WRITE_BYTES);
-  for await (const chunk of options.source(offset)) {
-    for (const full of buffer.push(chunk)) {
-      await write(full);
-      flush.written(full.length);
-    }
-  }
-  await write(buffer.take());
-  await flush.finish().catch(notStored);
+  const path = await ingestPath(client, ref);
+  if (path === undefined) return undefined;
+  using stack = new DisposableStack();
+  // The file is missing if an interrupted commit has moved it into the store.
+  const file = stack.use(await IngestFile.open(path, digest || ref).catch(ignoreMissing));
+  if (!await file?.complete(options)) return undefined;
+  stack.move();
+  return file;
 }
 
-async function ingestOnce(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
-  await writeFile(options);
+/**
+ * Commits an ingest's file whose digest this process has calculated, without containerd hashing it again. containerd registers a
+ * blob without reading it if its store has the file already, as for a blob of another namespace.
+ *
+ * If containerd does not share content between namespaces, or has collected the file before the registration, it gets the data
+ * from the open file.
+ */
+async function commitVerified(
+  file: IngestFile,
+  options: IngestOptions & { digest: string },
+): Promise<{ digest: string; existed: boolean }> {
+  const { client, ref, digest, signal } = options;
+  if (!await keepIfIntact(client, digest, signal)) {
+    await file.moveTo(blobPath((await contentRoot(client))!, digest));
+  }
+  // The rest cannot be canceled, because only the registration makes containerd delete the file along with the lease.
+  await ignoreNotFound(client.content.abort({ ref }));
+  const source = (offset: number) => file.data(offset);
+  return await writeAndCommit({ ...options, source, signal: undefined, onOffset: undefined });
+}
+
+/** Sends the part of a blob that containerd lacks through its API, and commits the blob. */
+async function writeAndCommit(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
   const { ref, size, digest = "", labels = {} } = options;
   const total = BigInt(size);
   using session = new WriteSession(options);
@@ -198,12 +206,7 @@ async function ingestOnce(options: IngestOptions): Promise<{ digest: string; exi
     options.onOffset?.(offset);
   };
   if (offset < size) {
-    const buffer = new WriteBuffer(WRITE_BYTES);
-    for await (const chunk of options.source(offset)) {
-      for (const full of buffer.push(chunk)) await write(full);
-    }
-    const rest = buffer.take();
-    if (rest.length > 0) await write(rest);
+    for await (const data of inBlocks(options.source(offset), size)) await write(data);
   }
   try {
     const commit = await session.ask({
@@ -227,33 +230,6 @@ async function ingestOnce(options: IngestOptions): Promise<{ digest: string; exi
         cause: error,
       },
     );
-  }
-}
-
-/** Combines small chunks into larger writes. The returned bytes are valid until the next `push`. */
-class WriteBuffer {
-  readonly #buffer: Uint8Array;
-  #length = 0;
-
-  constructor(size: number) {
-    this.#buffer = new Uint8Array(size);
-  }
-
-  *push(chunk: Uint8Array): Iterable<Uint8Array> {
-    let rest = chunk;
-    while (rest.length > 0) {
-      const part = rest.subarray(0, this.#buffer.length - this.#length);
-      this.#buffer.set(part, this.#length);
-      this.#length += part.length;
-      rest = rest.subarray(part.length);
-      if (this.#length === this.#buffer.length) yield this.take();
-    }
-  }
-
-  take(): Uint8Array {
-    const full = this.#buffer.subarray(0, this.#length);
-    this.#length = 0;
-    return full;
   }
 }
 
@@ -376,49 +352,4 @@ async function abandon(client: ContainerdClient, ref: string, because: unknown):
 function isLocked(error: unknown): boolean {
   for (let e = error; e instanceof Error; e = e.cause) if (/\blocked\b/.test(e.message)) return true;
   return false;
-}
-
-/** Number of bytes to write before the next background flush starts. */
-const FLUSH_BYTES = 8 << 20;
-
-/**
- * Flushes a file's data to the disk in the background, while more data arrives. Otherwise containerd would flush all data when it
- * commits the blob, which would delay the pull. Disposal waits for a pending flush and closes the file.
- */
-class BackgroundFlush implements AsyncDisposable {
-  readonly #file: Deno.FsFile;
-  #bytes = 0;
-  #flushing?: Promise<void>;
-  #failure: unknown;
-
-  /**
-   * `file` is the handle used for flushing. It must differ from the handle that writes the data, because
-   * operations on the same handle wait for each other.
-   */
-  constructor(file: Deno.FsFile) {
-    this.#file = file;
-  }
-
-  written(bytes: number): void {
-    this.#bytes += bytes;
-    if (this.#bytes < FLUSH_BYTES || this.#flushing !== undefined) return;
-    this.#bytes = 0;
-    this.#flushing = this.#file.syncData().catch((error) => {
-      this.#failure ??= error;
-    }).finally(() => this.#flushing = undefined);
-  }
-
-  /**
-   * Waits for a pending flush. Throws if any flush has failed. The kernel reports such an error only once, so containerd would not
-   * notice it.
-   */
-  async finish(): Promise<void> {
-    await this.#flushing;
-    if (this.#failure !== undefined) throw this.#failure;
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#flushing;
-    this.#file.close();
-  }
 }

@@ -1,9 +1,16 @@
 import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreMissing, syncDirectory } from "../lib/files.ts";
+import { fileBlocks } from "./blocks.ts";
 
-/** Number of bytes per read from a blob's file. */
-const READ_BYTES = 1 << 20;
+/** What a containerd reports about its content store. */
+interface ContentStore {
+  root: string | undefined;
+  version: string;
+}
+
+/** The content store of each client. A pull needs it several times for each layer. */
+const stores = new WeakMap<ContainerdClient, ContentStore>();
 
 /**
  * Verifies a blob's file against the digest, and deletes the file if it is corrupt, so that the blob can be
@@ -17,19 +24,39 @@ export async function keepIfIntact(
 ): Promise<boolean> {
   const root = await visibleRoot(client, signal);
   if (root === undefined) return true;
-  const [algorithm, hex] = digest.split(":");
-  const path = `${root}/blobs/${algorithm}/${hex}`;
+  const path = blobPath(root, digest);
   using file = await Deno.open(path).catch(ignoreMissing);
   if (file === undefined) return false;
-  const hash = createHash(algorithm);
-  const buffer = new Uint8Array(READ_BYTES);
-  for (let count = await file.read(buffer); count !== null; count = await file.read(buffer)) {
-    signal?.throwIfAborted();
-    hash.update(buffer.subarray(0, count));
-  }
-  if (hash.digest("hex") === hex) return true;
+  if (await digestOfFile(file, { algorithm: digest.split(":")[0], signal }) === digest) return true;
   await Deno.remove(path).catch(ignoreMissing);
   return false;
+}
+
+/** Reads a whole file, and returns its digest, such as `sha256:…`. */
+export async function digestOfFile(
+  file: Deno.FsFile,
+  { algorithm, signal }: { algorithm: string; signal?: AbortSignal },
+): Promise<string> {
+  const hash = createHash(algorithm);
+  for await (const block of fileBlocks(file)) {
+    signal?.throwIfAborted();
+    hash.update(block);
+  }
+  return `${algorithm}:${hash.digest("hex")}`;
+}
+
+/** Returns the path of a blob's file in the content store at `root`. */
+export function blobPath(root: string, digest: string): string {
+  return `${root}/blobs/${digest.replace(":", "/")}`;
+}
+
+/**
+ * Reports whether this process should verify large blobs and move their files into the content store itself. Debian 12's
+ * containerd 1.6 takes more than three times as long to hash them. containerd 2 commits its blobs itself, because it also protects
+ * them with fs-verity.
+ */
+export async function acceptsFiles(client: ContainerdClient): Promise<boolean> {
+  return /^v?1\./.test((await contentStore(client)).version);
 }
 
 /**
@@ -74,16 +101,26 @@ export async function contentRoot(
   client: ContainerdClient,
   signal?: AbortSignal,
 ): Promise<string | undefined> {
-  const filters = ["type==io.containerd.content.v1"];
-  const { plugins } = await client.introspection.plugins({ filters }, { signal });
-  return plugins.find(({ exports }) => exports.root !== undefined)?.exports.root;
+  return (await contentStore(client, signal)).root;
+}
+
+async function contentStore(client: ContainerdClient, signal?: AbortSignal): Promise<ContentStore> {
+  const known = stores.get(client);
+  if (known !== undefined) return known;
+  const [{ plugins }, { version }] = await Promise.all([
+    client.introspection.plugins({ filters: ["type==io.containerd.content.v1"] }, { signal }),
+    client.version.version({}, { signal }),
+  ]);
+  const store = { root: plugins.find(({ exports }) => exports.root !== undefined)?.exports.root, version };
+  stores.set(client, store);
+  return store;
 }
 
 /**
  * Returns the path of an ingest's temporary file, which containerd renames on commit. Returns undefined if there is no ingest with
  * this key, or if containerd's directory is not accessible.
  */
-export async function ingestFile(client: ContainerdClient, key: string): Promise<string | undefined> {
+export async function ingestPath(client: ContainerdClient, key: string): Promise<string | undefined> {
   const root = await contentRoot(client);
   try {
     for await (const { name } of Deno.readDir(`${root}/ingest`)) {

@@ -28,6 +28,8 @@ export interface LoadContext extends SpaceContext {
   snapshotter: string;
   /** The platform that images must support. */
   host: Platform;
+  /** Serializes downloads per blob digest. */
+  blobs: KeyedLock;
   chains: KeyedLock;
   /** Other nodes of the cluster, which provide blobs that an archive omits. */
   members?: ImageMembers;
@@ -206,7 +208,7 @@ class Load {
    * the blob.
    */
   async #complete({ digest, size }: Descriptor, image: string): Promise<void> {
-    const { client, members, wait } = this.context;
+    const { client, members, blobs, wait } = this.context;
     const { leaseId, signal } = this;
     const found = await hasContent(client, digest, signal)
       ? undefined
@@ -216,7 +218,8 @@ class Load {
       yield* found?.read(digest, { offset, endBytes: size, signal }) ?? [];
     };
     try {
-      await ingest({ client, leaseId, wait, signal, ref: ingestKey(digest), size, digest, source });
+      const blob = { client, leaseId, wait, signal, ref: ingestKey(digest), size, digest, source };
+      await blobs.run(digest, () => ingest(blob), { signal });
     } catch (cause) {
       signal?.throwIfAborted();
       throw lacksBlob(image, digest, cause);

@@ -4,7 +4,7 @@ import { untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { ingestKey } from "./content.ts";
-import { contentRoot, ingestFile } from "./content_files.ts";
+import { blobPath, contentRoot, ingestPath } from "./content_files.ts";
 import type { Descriptor } from "./manifest.ts";
 import { recordsOfVersion } from "./records.ts";
 
@@ -28,7 +28,6 @@ export interface OpenBlob extends Disposable {
 export class LocalBlobs {
   readonly #client: ContainerdClient;
   readonly #downloads: Downloads;
-  #root: Promise<string | undefined> | undefined;
 
   constructor(client: ContainerdClient, downloads: Downloads) {
     this.#client = client;
@@ -94,23 +93,16 @@ export class LocalBlobs {
 
   /** Opens the file of an unfinished download. The open file stays valid when containerd renames it. */
   async #openPart(digest: string): Promise<Deno.FsFile | undefined> {
-    const path = await ingestFile(this.#client, ingestKey(digest));
+    const path = await ingestPath(this.#client, ingestKey(digest));
     return path === undefined ? undefined : await Deno.open(path).catch(ignoreMissing);
   }
 
   async #path(digest: string): Promise<string> {
-    return `${await this.#contentRoot()}/blobs/${digest.replace(":", "/")}`;
-  }
-
-  async #contentRoot(): Promise<string> {
-    const root = await (this.#root ??= contentRoot(this.#client).catch((error) => {
-      this.#root = undefined; // Do not cache the failure to find containerd's content directory, because containerd may just be restarting.
-      throw error;
-    }));
+    const root = await contentRoot(this.#client);
     if (root === undefined) {
       throw new Deno.errors.NotFound("the agent cannot access containerd's content directory");
     }
-    return root;
+    return blobPath(root, digest);
   }
 }
 

@@ -366,7 +366,7 @@ class ImageSource {
   /**
    * Streams a blob from `offset` to its end, without verifying the data. Reads as much as possible from other nodes, and the rest
    * from the registry. With `fromRegistry`, uses only the registry. If the registry fails after other nodes have sent data, tries
-   * these nodes again, because they may only have been busy.
+   * these nodes again, because they may only have been busy. A chunk is valid only until the next one is requested.
    */
   async *blob(
     descriptor: Descriptor,
@@ -401,7 +401,12 @@ class ImageSource {
   async *#blobOfRegistry(descriptor: Descriptor, offset: number): AsyncIterable<Uint8Array> {
     const { reference, signal } = this.#image;
     const endpoint = this.#endpoint ?? await this.#findEndpoint();
-    yield* this.#options.registry.blob(reference, descriptor, { endpoint, offset, signal });
+    yield* this.#options.registry.blob(reference, descriptor, {
+      endpoint,
+      offset,
+      reusesMemory: true,
+      signal,
+    });
   }
 
   get isRetryable(): boolean {

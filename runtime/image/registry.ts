@@ -1,6 +1,7 @@
 import { sleep, untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { answerChallenge, type Authorization, type CredentialStore, parseChallenges } from "./auth.ts";
+import { bufferFor } from "./blocks.ts";
 import { boundedBytes, decoded } from "./body.ts";
 import {
   type ConnectionOptions,
@@ -71,6 +72,14 @@ export interface FetchedManifest {
   endpoint: Endpoint;
   /** Query string for the next page of a referrers list; absent on the last page. */
   nextPage?: string;
+}
+
+export interface BlobOptions {
+  endpoint: Endpoint;
+  offset: number;
+  /** Whether each chunk needs to be valid only until the next one is requested, which saves CPU time. */
+  reusesMemory?: boolean;
+  signal?: AbortSignal;
 }
 
 /** A GET or HEAD request for a path of a repository. */
@@ -258,7 +267,7 @@ export class RegistryClient implements Disposable {
   async *blob(
     reference: Reference,
     descriptor: Descriptor,
-    options: { endpoint: Endpoint; offset: number; signal?: AbortSignal },
+    options: BlobOptions,
   ): AsyncIterable<Uint8Array> {
     let position = options.offset;
     let failure: unknown;
@@ -282,7 +291,7 @@ export class RegistryClient implements Disposable {
   async *#blobFrom(
     reference: Reference,
     descriptor: Descriptor,
-    options: { endpoint: Endpoint; offset: number; signal?: AbortSignal },
+    options: BlobOptions,
   ): AsyncIterable<Uint8Array> {
     const what = `pull image "${reference.name}": blob ${descriptor.digest}`;
     const { endpoint, signal } = options;
@@ -293,7 +302,8 @@ export class RegistryClient implements Disposable {
         const path = `blobs/${descriptor.digest}`;
         using exchange = await this.#get(reference, endpoint, path, { headers, signal });
         let skip = position - startOf(exchange.response, position, what);
-        for await (const chunk of exchange.chunks()) {
+        const chunks = options.reusesMemory ? exchange.blocks(bufferFor(descriptor.size)) : exchange.chunks();
+        for await (const chunk of chunks) {
           const rest = skip >= chunk.length ? undefined : skip > 0 ? chunk.subarray(skip) : chunk;
           skip = Math.max(0, skip - chunk.length);
           if (rest === undefined) continue;
@@ -557,6 +567,22 @@ export class Exchange extends StallGuard {
       const { value, done } = await this.guard(reader.read());
       if (done) return;
       yield value;
+    }
+  }
+
+  /** Like {@linkcode chunks}, but reads each chunk into the memory of `buffer`, if the body is a byte stream. */
+  async *blocks(buffer: Uint8Array<ArrayBuffer>): AsyncIterable<Uint8Array> {
+    let reader: ReadableStreamBYOBReader;
+    try {
+      reader = this.response.body!.getReader({ mode: "byob" });
+    } catch {
+      return yield* this.chunks();
+    }
+    for (let free = buffer;;) {
+      const { value, done } = await this.guard(reader.read(free));
+      if (done) return;
+      yield value;
+      free = new Uint8Array(value.buffer);
     }
   }
 }
