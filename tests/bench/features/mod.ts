@@ -9,6 +9,7 @@ import { measureSubject, type Result } from "./measure.ts";
 import { report } from "./report.ts";
 import type { Subject } from "./row.ts";
 import { ACCESS } from "./subjects/access.ts";
+import { BACKUPS } from "./subjects/backups.ts";
 import { CLUSTER } from "./subjects/cluster.ts";
 import { CONTAINERS } from "./subjects/containers.ts";
 import { FILES } from "./subjects/files.ts";
@@ -32,6 +33,7 @@ const SUBJECTS: readonly Subject[] = [
   PROJECTS,
   ACCESS,
   TENANTS,
+  BACKUPS,
   CLUSTER,
 ];
 

@@ -92,6 +92,12 @@ has_many() {
   [ "$found" -ge "$1" ] || fail "the output has $found of $1 matches of $2: $(head --bytes=300 "$OUT")"
 }
 
+# Replaces the output, which is JSON, with the bytes in all fields of a name.
+decode() {
+  grep -oE "\"$1\": ?\"[^\"]*" "$OUT" | sed 's/.*"//' | base64 --decode >decoded
+  mv decoded "$OUT"
+}
+
 same() { [ "$1" = "$2" ] || fail "\"$1\" is not \"$2\""; }
 
 # Repeats a command until it succeeds.

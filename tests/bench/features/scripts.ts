@@ -2,7 +2,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { Job } from "./row.ts";
 import type { System } from "./systems.ts";
 
-const PRELUDE = new URL("prelude.sh", import.meta.url).pathname;
+const PRELUDE = Deno.readTextFileSync(new URL("prelude.sh", import.meta.url));
 const TIMEOUT_MS = 180_000;
 /** Time before and after a job in which the daemons can finish their work, in milliseconds. */
 const SETTLE_MS = 50;
@@ -50,10 +50,10 @@ export class Scripts {
   async run(script: string | undefined, id = ""): Promise<string> {
     if (!script) return "";
     const { host, cgroups } = this.system;
-    const start = `. "$0"; echo $$ >${cgroups.other}/cgroup.procs; mkdir -p "$1"; cd "$1"`;
+    const start = `echo $$ >${cgroups.other}/cgroup.procs; mkdir -p "$1"; cd "$1"`;
     const { code, stdout, stderr } = await host.runCommand({
       program: "bash",
-      args: ["-c", `${start}\n${script}`, PRELUDE, this.dir],
+      args: ["-c", [PRELUDE, start, script].join("\n"), "row", this.dir],
       env: { ...this.#env, ID: id },
       timeoutMs: TIMEOUT_MS,
     });

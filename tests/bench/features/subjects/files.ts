@@ -71,6 +71,14 @@ export const FILES: Subject = {
       beside: docker({ run: `${DOCKER_TAR("$SET")} -c .` }),
     },
     {
+      name: "volume-export-json",
+      via: "JSON",
+      prepare: HAS_VOLUME,
+      run: 'api VolumeService/Export "$(json name "$SET")"',
+      check: `decode data; ${IS_ARCHIVE}`,
+      beside: docker({ run: `${DOCKER_TAR("$SET")} -c .`, check: IS_ARCHIVE }),
+    },
+    {
       name: "volume-remove",
       prepare: `if is_docker; then ${DOCKER_TAR("$ID")} -x <site.tar; else ${IMPORT("$ID")}; fi`,
       run: 'cli volume rm "$ID"',

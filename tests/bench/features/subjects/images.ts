@@ -26,6 +26,13 @@ export const IMAGES: Subject = {
       beside: docker(),
       target: 1.5,
     },
+    {
+      name: "image-remove",
+      prepare: "cli image load <../image.tar",
+      run: `cli image rm ${NAME}`,
+      check: 'cli image list >"$OUT"; ! grep "$ID" "$OUT"',
+      beside: docker(),
+    },
   ],
 };
 

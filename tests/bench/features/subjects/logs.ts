@@ -3,9 +3,6 @@ import { docker, type Subject } from "../row.ts";
 const ALL_LINES = 'has_many "$N" "$SET-[0-9]+ "';
 const NAMES = `'{"names": ["'$SET'"]}'`;
 const SOCKET_LOGS = 'socket "/containers/$SET-writer-1/logs?stdout=1"';
-/** The log's bytes are in base64 in JSON. */
-const ALL_ENCODED_LINES = (field: string): string =>
-  `grep -oE '"${field}": ?"[^"]*' "$OUT" | sed 's/.*"//' | base64 -d >decoded; OUT=decoded; ${ALL_LINES}`;
 
 /** A stored log with lines of about 100 bytes. */
 export const LOGS: Subject = {
@@ -29,7 +26,7 @@ export const LOGS: Subject = {
       name: "logs-json",
       via: "JSON",
       run: `api LogService/Read ${NAMES}`,
-      check: ALL_ENCODED_LINES("data"),
+      check: `decode data; ${ALL_LINES}`,
       beside: docker({ run: SOCKET_LOGS, check: ALL_LINES }),
     },
     { name: "logs-socket", via: "socket", run: SOCKET_LOGS, check: ALL_LINES, beside: docker() },
@@ -51,7 +48,7 @@ export const LOGS: Subject = {
       name: "terminal",
       via: "dashboard",
       run: `dashboard TerminalService/Open '{"id": "'$SET'/writer", "args": ["cat", "/lines"], "tty": true}'`,
-      check: ALL_ENCODED_LINES("stdout"),
+      check: `decode stdout; ${ALL_LINES}`,
       beside: docker({ run: 'cli exec --tty "$SET-writer-1" cat /lines', check: ALL_LINES }),
     },
   ],

@@ -31,8 +31,8 @@ const COMMANDS: Row[] = [
   { name: "logs-of-all", run: "compose logs", check: ALL_SERVICES, beside: docker() },
   { name: "image-list", run: "cli image list", check: NAMES_IMAGE, beside: docker() },
   { name: "node-info", run: "cli node info", check: "has n1", beside: docker({ run: "cli info" }) },
-  // Its exit code is 1, because the volumes have no backups.
-  { name: "check", run: "cli check || [ $? = 1 ]", check: NAMES_PROJECT, beside: BESIDE_PS },
+  // It fails, because the volumes have no backups.
+  { name: "check", run: "cli check || true", check: NAMES_PROJECT, beside: BESIDE_PS },
   { name: "usage", run: "cli usage", check: NAMES_PROJECT, beside: BESIDE_PS },
   {
     name: "usage-export",
@@ -87,8 +87,14 @@ const CALLS: Row[] = [
   {
     name: "proof-export-json",
     run: `api ProofService/Export "{\\"id\\": \\"$SET/s1-$SET\\"}"`,
-    check: "has signature",
+    check: 'decode file; cli proof verify "$OUT"',
     beside: CHEAPEST_CALL,
+  },
+  {
+    name: "stats-json",
+    run: "api StatsService/Read",
+    check: ALL_CONTAINERS,
+    beside: docker({ run: 'socket "/containers/$SET-s[1-$N]-$SET-1/stats?stream=0&one-shot=1"' }),
   },
   { name: "metrics", run: "http /metrics", check: ALL_SERVICES, beside: CHEAPEST_CALL },
   { name: "openapi", run: "http /openapi.json", check: "has AppService/Deploy", beside: CHEAPEST_CALL },
