@@ -20,6 +20,7 @@ import { PROJECTS } from "./subjects/projects.ts";
 import { STATUS } from "./subjects/status.ts";
 import { STREAMS } from "./subjects/streams.ts";
 import { TENANTS } from "./subjects/tenants.ts";
+import { VOLUMES } from "./subjects/volumes.ts";
 import { programOf } from "./systems.ts";
 
 const SUBJECTS: readonly Subject[] = [
@@ -31,6 +32,7 @@ const SUBJECTS: readonly Subject[] = [
   LOGS,
   CONTAINERS,
   PROJECTS,
+  VOLUMES,
   ACCESS,
   TENANTS,
   BACKUPS,

@@ -4,8 +4,8 @@ import type { System } from "./systems.ts";
 
 const PRELUDE = Deno.readTextFileSync(new URL("prelude.sh", import.meta.url));
 const TIMEOUT_MS = 180_000;
-/** Time before and after a job in which the daemons can finish their work, in milliseconds. */
-const SETTLE_MS = 50;
+/** The daemons have finished their work once they use at most `cpuMs` in `periodMs`, or else after so many periods. */
+const QUIET = { cpuMs: 5, periodMs: 50, maxPeriods: 20 };
 
 /** The cost of one job, in milliseconds. */
 export interface Sample {
@@ -32,11 +32,9 @@ export class Scripts {
     const { system } = this;
     await this.run(prepare, id);
     await Deno.writeTextFile(this.#env.OUT, ""); // so that the job does not pay for freeing the previous output
-    await delay(SETTLE_MS);
-    const before = system.cpuMs();
+    const before = await cpuMsWhenQuiet(system);
     const microseconds = await this.run(timed(run, system.cgroups.client), id);
-    await delay(SETTLE_MS);
-    const after = system.cpuMs();
+    const after = await cpuMsWhenQuiet(system);
     await this.run(check, id);
     const clientMs = after.client - before.client;
     return {
@@ -60,6 +58,18 @@ export class Scripts {
     if (code === 0) return stdout;
     throw new Error(`A script on ${this.system.name} exited with ${code}: ${(stderr + stdout).slice(-600)}`);
   }
+}
+
+/** Waits for the daemons, so that a job pays for the work that it leaves to them, and not for that of earlier scripts. */
+async function cpuMsWhenQuiet(system: System): Promise<ReturnType<System["cpuMs"]>> {
+  let used = system.cpuMs();
+  for (let period = 0; period < QUIET.maxPeriods; period++) {
+    const earlier = used;
+    await delay(QUIET.periodMs);
+    used = system.cpuMs();
+    if (used.daemons - earlier.daemons <= QUIET.cpuMs) break;
+  }
+  return used;
 }
 
 /** Returns a script that runs another in a cgroup, and prints its duration in microseconds. */

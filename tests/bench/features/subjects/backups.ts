@@ -21,7 +21,7 @@ export const BACKUPS: Subject = {
     up
     cli cp data/. box:/data
     [ -e ../offsite ] || { mkdir ../offsite; cli backup offsite set "$(realpath ../offsite)"; }
-    cli backup
+    cli backup offsite backup
     ${RESTIC} init
     ${RESTIC} backup data`,
   tearDown: "compose down --volumes",
@@ -29,7 +29,7 @@ export const BACKUPS: Subject = {
     {
       name: "backup",
       prepare: 'cli exec -T box touch "/data/$ID"',
-      run: "cli backup",
+      run: "cli backup offsite backup",
       check: 'cli backup list box:/data >"$OUT"; has "$ID"',
       beside: control("restic", {
         prepare: 'touch "data/$ID"',

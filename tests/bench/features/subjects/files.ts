@@ -49,12 +49,6 @@ export const FILES: Subject = {
       beside: docker(),
     },
     {
-      name: "volume-create",
-      run: 'cli volume create "$ID"',
-      check: 'cli volume inspect "$ID"',
-      beside: docker(),
-    },
-    {
       name: "volume-import",
       run: IMPORT("$ID"),
       check: `cli volume export "$ID" >"$OUT"; ${IS_ARCHIVE}`,

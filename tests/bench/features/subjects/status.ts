@@ -71,12 +71,6 @@ const CALLS: Row[] = [
     beside: besideSocket(`/containers/${FIRST}/json`),
   },
   {
-    name: "volume-list-json",
-    run: "api VolumeService/List",
-    check: ALL_VOLUMES,
-    beside: besideSocket("/volumes"),
-  },
-  {
     name: "events-json",
     run: "api HistoryService/ListEvents",
     check: ALL_SERVICES,
@@ -130,12 +124,6 @@ const DASHBOARD_CALLS: Row[] = [
     run: `dashboard AppService/List "{\\"application\\": \\"$SET\\"}"`,
     check: ALL_SERVICES,
     beside: besideSocket("/containers/json"),
-  },
-  {
-    name: "volumes-page",
-    run: `dashboard VolumeService/List '{"sizes": true}'`,
-    check: ALL_VOLUMES,
-    beside: besideSocket("/system/df?type=volume"),
   },
   {
     name: "events-page",
