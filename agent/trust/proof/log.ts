@@ -75,7 +75,7 @@ export class ProofLogs {
 
   /** Returns the ids of all workloads that have a proof log. */
   async ids(): Promise<string[]> {
-    return [...new Set((await this.#list()).map(({ id }) => id))];
+    return [...new Set((await this.#files()).map(({ id }) => id))];
   }
 
   /** Returns the origin of each proof log. */
@@ -99,7 +99,7 @@ export class ProofLogs {
     options: { nowMs: number; retentionMs?: number; maxBytes?: number; sparedMs?: number },
   ): Promise<number> {
     const { nowMs, retentionMs = STOPPED_LOG_RETENTION_MS, maxBytes = MAX_STOPPED_LOG_BYTES } = options;
-    const stopped = (await this.#list()).filter(({ id }) => !live.has(id));
+    const stopped = await withSizeAndTime((await this.#files()).filter(({ id }) => !live.has(id)));
     const sparedAfterMs = nowMs - (options.sparedMs ?? -Infinity);
     const spared = new Set(stopped.filter(({ changedMs }) => changedMs > sparedAfterMs).map(({ id }) => id));
     for (const moved of stopped.filter(({ id }) => this.#isInCluster(id))) {
@@ -124,8 +124,8 @@ export class ProofLogs {
     return removed;
   }
 
-  async #list() {
-    const found: { id: string; path: string; size: number; changedMs: number }[] = [];
+  async #files(): Promise<LogFile[]> {
+    const found: LogFile[] = [];
     try {
       for await (const { name, isFile } of Deno.readDir(this.dir)) {
         // Also list a proof log's temporary file, which a crash during a compaction can leave behind, its
@@ -135,11 +135,7 @@ export class ProofLogs {
         ) ?? "";
         const id = name.slice(0, name.length - base.length - SUFFIX.length);
         if (!isFile || name !== `${id}${SUFFIX}${base}` || !isId(id)) continue;
-        const path = `${this.dir}/${name}`;
-        const info = await Deno.stat(path).catch(ignoreMissing);
-        if (info !== undefined) {
-          found.push({ id, path, size: info.size, changedMs: info.mtime?.getTime() ?? 0 });
-        }
+        found.push({ id, path: `${this.dir}/${name}` });
       }
     } catch (error) {
       if (!(error instanceof Deno.errors.NotFound)) throw error;
@@ -420,4 +416,22 @@ function firstKept(lines: readonly string[], options: { from: number; keptBytes:
     if (bytes > options.keptBytes) return Math.min(i + 1, lines.length - 1);
   }
   return options.from;
+}
+
+/** One of the files of a workload's proof log. */
+interface LogFile {
+  id: string;
+  path: string;
+}
+
+/** Leaves out the files that no longer exist. */
+async function withSizeAndTime(
+  files: readonly LogFile[],
+): Promise<(LogFile & { size: number; changedMs: number })[]> {
+  const found = [];
+  for (const file of files) {
+    const info = await Deno.stat(file.path).catch(ignoreMissing);
+    if (info !== undefined) found.push({ ...file, size: info.size, changedMs: info.mtime?.getTime() ?? 0 });
+  }
+  return found;
 }
