@@ -46,9 +46,9 @@ export interface ServiceDependencies {
 export interface VolumeWriters {
   /**
    * Returns the number of replicas, in all applications, that mount the volume writable. Also returns whether
-   * any application that mounts the volume is being rolled out.
+   * any application that mounts the volume is being rolled out, and the services that run with the volume.
    */
-  writersOf(volume: string): { count: number; isRollingOut: boolean };
+  writersOf(volume: string): { count: number; isRollingOut: boolean; services: Service[] };
 }
 
 /** Returns the number of replicas of these services that mount a volume writable. */

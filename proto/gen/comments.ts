@@ -1561,6 +1561,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.PrecopyRequest.size_bytes": "The measured size of the directory.",
   "hypercore.v1.PrecopyRequest.copies": "The number of copies that the volume's workloads will request; zero if they request none.",
   "hypercore.v1.PrecopyRequest.joins": "Names of the other volumes of these workloads. The new volume takes their mirror settings.",
+  "hypercore.v1.PrecopyRequest.database_paths": "The subdirectories to which only a database will write, such as \"/db\". A mirrored volume does not journal their data.",
   "hypercore.v1.CatchUpCopyRequest.is_last": "Whether this is the final pass of copying the directory into the volume, which completes the volume.\nNothing may write to the directory any more.",
   "hypercore.v1.OffsiteService": "Offsite backups: backups of the whole cluster to an external restic repository, called the target. For\nclients. Implemented in agent/operations/offsite/offsite_service.ts.",
   "hypercore.v1.OffsiteService.Set": "Sets the external repository for offsite backups, or changes its settings. Creates the repository if it\ndoes not exist.",

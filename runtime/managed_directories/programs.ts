@@ -76,6 +76,23 @@ export async function heldDirectories(tree: ForeignFile): Promise<Set<bigint>> {
   return inodes;
 }
 
+/** Returns whether a directory is the source or the mount point of a mount, in any mount namespace. */
+export async function isPartOfMount(directory: ForeignFile): Promise<boolean> {
+  const path = await Deno.readLink(directory.path);
+  const [outer] = mountsAt(path);
+  const locationIn = (mount: HostMount, path: string) =>
+    `${mount.device} ${posix.join(mount.root, posix.relative(mount.path, path))}`;
+  const own = locationIn(outer, path);
+  for await (const { table } of mountNamespaces()) {
+    const parents = new Map(table.map((mount) => [mount.id, mount]));
+    for (const mount of table) {
+      const parent = parents.get(mount.parentId) ?? mount;
+      if ([mount, parent].some((each) => locationIn(each, mount.path) === own)) return true;
+    }
+  }
+  return false;
+}
+
 /**
  * Returns the writable mounts, in any mount namespace, that show `tree` or a part of it at another path. Each
  * has one `program` that sees it, as `NAME (pid N)`.

@@ -93,9 +93,10 @@ export interface BlockStore {
 export interface BlockCopy {
   /**
    * Creates the image file atomically, with an empty file system. With `isBlank`, the file has no file
-   * system, for a mirror that will be resynced.
+   * system, for a mirror that will be resynced. Only an image with `journalsByInode` can be mounted in the
+   * {@linkcode DataMode} `by-inode`.
    */
-  create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void>;
+  create(options: { sizeBytes: number; isBlank?: boolean; journalsByInode?: boolean }): Promise<void>;
   /** Returns the size and disk usage of the copy. Does not wait for a stalled volume. */
   usage(): Promise<CopyUsage>;
   /**
@@ -139,8 +140,17 @@ export const MAX_JOURNAL_BYTES = 64 << 20;
  * - `ordered`: a file that was replaced by a rename has its old or its new content. A log can end in zeros.
  * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes more round
  *   trips.
+ * - `by-inode`: like `journaled`, but like `ordered` in *exempt* directories; see exempt_directories.ts.
  */
-export type DataMode = "ordered" | "journaled";
+export type DataMode = "ordered" | "journaled" | "by-inode";
+
+/** The journaling that a mount should have. It cannot change until the unmount. */
+export interface DataOptions {
+  /** `ordered` by default. `by-inode` falls back to `journaled` if the image was not created for it. */
+  dataMode?: DataMode;
+  /** Paths in the volume. `by-inode` falls back to `journaled` unless they {@linkcode Primary.areJournaled}. */
+  journaledPaths?: readonly string[];
+}
 
 /** State of a mounted file system. */
 export interface FileSystemState {
@@ -192,10 +202,21 @@ export interface Primary {
    * Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then leaves nothing mounted.
    *
    * `identity` identifies this mount in the version stamps that it writes to the copies. Omit it only to fill
-   * a new image with its initial files; no stamps or heartbeats are written then. `dataMode` is `ordered` by
-   * default, and cannot change until the unmount.
+   * a new image with its initial files; no stamps or heartbeats are written then.
    */
-  mount(peers: readonly Peer[], identity?: MountIdentity, options?: { dataMode?: DataMode }): Promise<void>;
+  mount(peers: readonly Peer[], identity?: MountIdentity, options?: DataOptions): Promise<void>;
+  /** Returns whether these paths of the mounted volume neither contain an exempt directory nor are in one. */
+  areJournaled(paths: readonly string[]): Promise<boolean>;
+  /**
+   * Creates a directory whose files are not journaled, with its parents. Does nothing if the path exists, or if
+   * the image does not journal by inode.
+   */
+  createExempt(path: string): Promise<void>;
+  /**
+   * Replaces a directory with an exempt one, if it is empty and nothing has mounted it. Does nothing if the image
+   * does not journal by inode.
+   */
+  exemptIfEmpty(path: string, signal?: AbortSignal): Promise<void>;
   /**
    * Returns whether the kernel has recorded an error in the file system since its last check. The copy must
    * not be mounted.

@@ -15,38 +15,109 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [a, b] = nodes;
   for (const node of nodes) node.restartAgent(NO_FLUSHES);
-  for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
+  for (const node of nodes) {
+    await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a, journalsByInode: node === a });
+  }
   await a.copy.primary.resync(b, FULL_SPEED);
 
-  for (const dataMode of ["ordered", "journaled"] as const) {
-    await t.step(dataMode, async () => {
+  const cases = [
+    { name: "ordered", dataMode: "ordered", dir: "plain", keepsLog: false },
+    { name: "journaled", dataMode: "journaled", dir: "shared", keepsLog: true },
+    { name: "by inode", dataMode: "by-inode", dir: "uploads", keepsLog: true },
+    { name: "by inode, in an exempt directory", dataMode: "by-inode", dir: "db", keepsLog: false },
+  ] as const;
+  for (const { name, dataMode, dir, keepsLog } of cases) {
+    await t.step(name, async () => {
       await a.mount([b], { dataMode });
       assert.equal((await a.copy.primary.fileSystem())?.dataMode, dataMode);
-      for (const name of ["state", "log"]) await Deno.writeTextFile(`${a.data}/${name}`, OLD);
+      const files = `${a.data}/${dir}`;
+      await (dir === "db" ? a.copy.primary.createExempt(dir) : Deno.mkdir(files));
+      for (const name of ["state", "log"]) await Deno.writeTextFile(`${files}/${name}`, OLD);
       await a.copy.primary.flush();
 
       // While the mirror is stopped, the journal's commit begins before the write of the new content has ended.
       const inFlight = `/sys/block/${loopDevices(a.site.dir)[0]}/inflight`;
       const pendingWrites = () => Number(Deno.readTextFileSync(inFlight).trim().split(/\s+/)[1]);
-      await Deno.writeTextFile(`${a.data}/log`, NEW, { append: true });
-      await Deno.writeTextFile(`${a.data}/draft`, NEW);
+      await Deno.writeTextFile(`${files}/log`, NEW, { append: true });
+      await Deno.writeTextFile(`${files}/draft`, NEW);
       await b.kill("export", "SIGSTOP");
-      await Deno.rename(`${a.data}/draft`, `${a.data}/state`);
+      await Deno.rename(`${files}/draft`, `${files}/state`);
       const writesBefore = pendingWrites();
-      const committed = syncDirectory(a.data);
+      const committed = syncDirectory(files);
       await until("the commit has begun", () => pendingWrites() > writesBefore);
       await b.kill("export", "SIGCONT");
       await committed;
       await a.copy.primary.abort();
 
-      // The other mode replays the journal, as after a failover to a node that runs 0.4.0.
+      // The other mode replays the journal, as after a failover to a node that runs an earlier release.
       await b.mount([], { dataMode: dataMode === "ordered" ? "journaled" : "ordered" });
-      assert.equal(await Deno.readTextFile(`${b.data}/state`), NEW);
-      if (dataMode === "journaled") assert.equal(await Deno.readTextFile(`${b.data}/log`), OLD + NEW);
+      assert.equal(await Deno.readTextFile(`${b.data}/${dir}/state`), NEW);
+      if (keepsLog) assert.equal(await Deno.readTextFile(`${b.data}/${dir}/log`), OLD + NEW);
       await b.copy.primary.unmount();
       await b.copy.primary.resync(a, FULL_SPEED);
     });
   }
+
+  const { primary } = a.copy;
+  const modeWith = async (journaledPaths: string[]) => {
+    await a.mount([b], { dataMode: "by-inode", journaledPaths });
+    const { dataMode } = (await primary.fileSystem())!;
+    await primary.unmount();
+    return dataMode;
+  };
+
+  await t.step("a writer of an exempt directory gets data=journal, also after a rename", async () => {
+    assert.equal(await modeWith(["/uploads", "/missing"]), "by-inode");
+    assert.equal(await modeWith(["/"]), "journaled");
+    // As in release 0.5.0, which knows nothing of exempt directories.
+    await a.mount([b], { dataMode: "journaled" });
+    await Deno.rename(`${a.data}/db`, `${a.data}/uploads/db.old`);
+    await primary.unmount();
+    assert.equal(await modeWith(["/uploads"]), "journaled");
+    await a.mount([b], { dataMode: "by-inode" });
+    for (const path of ["/uploads/db.old", "/uploads/db.old/log"]) {
+      assert.ok(!await primary.areJournaled([path]));
+    }
+    await Deno.remove(`${a.data}/uploads/db.old`, { recursive: true });
+    assert.ok(await primary.areJournaled(["/"]));
+  });
+
+  await t.step("an empty directory is exempted, and keeps its attributes", async () => {
+    const path = `${a.data}/db`;
+    await Deno.mkdir(path);
+    await Deno.chown(path, 999, 998);
+    await Deno.chmod(path, 0o2750);
+    await primary.exemptIfEmpty("/db");
+    assert.ok(!await primary.areJournaled(["/db"]));
+    const { uid, gid, mode } = await Deno.stat(path);
+    assert.deepEqual([uid, gid, mode! & 0o7777], [999, 998, 0o2750]);
+  });
+
+  await t.step("a directory stays journaled if it has files, is mounted, or is behind a link", async () => {
+    for (const name of ["source", "point", "target/db"]) {
+      await Deno.mkdir(`${a.data}/${name}`, { recursive: true });
+    }
+    await Deno.symlink("target", `${a.data}/link`);
+    await run(["mount", "--bind", `${a.data}/source`, `${a.data}/point`]);
+    try {
+      for (const path of ["/", "/uploads", "/source", "/link", "/link/db"]) await primary.exemptIfEmpty(path);
+    } finally {
+      await run(["umount", `${a.data}/point`]);
+    }
+    await primary.exemptIfEmpty("/source");
+    await primary.createExempt("/link/new");
+    assert.ok(await primary.areJournaled(["/uploads", "/source", "/target"]));
+    assert.equal(await Deno.readTextFile(`${a.data}/uploads/log`), OLD + NEW);
+    await assert.rejects(Deno.stat(`${a.data}/target/new`), Deno.errors.NotFound);
+  });
+
+  await t.step("a volume that journals by inode still does so after it has grown", async () => {
+    await primary.grow(2 * MIN_COPY_BYTES, [b]);
+    assert.equal((await primary.fileSystem())?.dataMode, "by-inode");
+    await primary.unmount();
+    assert.equal(await modeWith(["/uploads"]), "by-inode");
+    assert.equal(await modeWith(["/"]), "journaled");
+  });
 
   await t.step("a journaled volume takes direct I/O and preallocation, and grows", async () => {
     await a.mount([b], { dataMode: "journaled" });
@@ -60,7 +131,7 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
       "oflag=direct",
       "conv=notrunc,fsync",
     ]);
-    await a.copy.primary.grow(2 * MIN_COPY_BYTES, [b]);
+    await a.copy.primary.grow(3 * MIN_COPY_BYTES, [b]);
     assert.equal((await a.copy.primary.fileSystem())?.dataMode, "journaled");
   });
 
@@ -72,5 +143,15 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
     await Deno.writeTextFile(`${a.data}/state`, NEW);
     assert.equal(await Deno.readTextFile(`${await snapshot.open()}/data/state`), OLD);
     await snapshot.verify();
+  });
+
+  await t.step("an image without flags, as 0.5.0 creates it, gets data=journal", async () => {
+    await primary.unmount();
+    await Deno.remove(a.image);
+    await a.copy.create({ sizeBytes: MIN_COPY_BYTES });
+    await a.mount([], { dataMode: "by-inode" });
+    assert.equal((await primary.fileSystem())?.dataMode, "journaled");
+    await primary.createExempt("/db");
+    await assert.rejects(Deno.stat(`${a.data}/db`), Deno.errors.NotFound);
   });
 });

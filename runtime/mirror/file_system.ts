@@ -14,7 +14,8 @@ import { liveMountsIn, openMount } from "../managed_directories/layers.ts";
 import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
-import type { DataMode, FileSystemState } from "./contract.ts";
+import type { DataMode, DataOptions, FileSystemState } from "./contract.ts";
+import { ExemptDirectories } from "./exempt_directories.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
 import {
   deleteUnusedLoops,
@@ -23,7 +24,7 @@ import {
   resizeQueue,
   shortenQueue,
 } from "./path/loop_device.ts";
-import { readSuperblock } from "./superblock.ts";
+import { hasJournaledRoot, readSuperblock } from "./superblock.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /**
@@ -57,8 +58,14 @@ const DAMAGED = "errors=continue";
  * `data=journal` adds network round trips to each commit. `journal_async_commit` would save them, but is not
  * safe with `metadata_csum`: if a crash leaves the last transaction with its commit block and without one of
  * its other blocks, the kernel refuses to mount the file system.
+ *
+ * ext4 ignores an inode's journaling flag unless the mount has `nodelalloc`.
  */
-const DATA_OPTIONS: Record<DataMode, string[]> = { ordered: ["dioread_lock"], journaled: ["data=journal"] };
+const DATA_OPTIONS: Record<DataMode, string[]> = {
+  ordered: ["dioread_lock"],
+  journaled: ["data=journal"],
+  "by-inode": ["nodelalloc", "dioread_lock"],
+};
 /** Block size of the file system in bytes, and the maximum number of blocks that ext4 reserves for itself. */
 const [EXT4_BLOCK_BYTES, RESERVED_BLOCKS] = [4_096, 4_096];
 /**
@@ -80,6 +87,7 @@ const CAP_SYS_RESOURCE = 24n;
  * blocks the agent's main thread on the volume.
  */
 export class FileSystem {
+  readonly exempt: ExemptDirectories;
   readonly #calls: SystemCalls;
   readonly #log: Log;
   readonly #device: string;
@@ -114,6 +122,7 @@ export class FileSystem {
     this.#root = `${dir}/root`;
     this.#targets = `${dir}/targets`;
     this.#files = `${dir}/files`;
+    this.exempt = new ExemptDirectories({ root: this.#root, files: FILES });
   }
 
   /**
@@ -133,6 +142,28 @@ export class FileSystem {
    * mounted read-only.
    */
   async mount(
+    capacityBytes: number,
+    signal: AbortSignal,
+    { loopMode, dataMode = "ordered", journaledPaths = [] }: { loopMode: LoopMode } & DataOptions,
+  ): Promise<void> {
+    const mountAs = (dataMode: DataMode) => this.#mount(capacityBytes, signal, { loopMode, dataMode });
+    if (dataMode !== "by-inode") return await mountAs(dataMode);
+    if (!await untilAborted(hasJournaledRoot(this.#device), signal)) return await mountAs("journaled");
+    await mountAs("by-inode");
+    if (await this.#isDamaged()) return;
+    let reason = "a service can write to a database's directory, or to a former one";
+    try {
+      if (await untilAborted(this.exempt.areJournaled(journaledPaths), signal)) return;
+    } catch (error) {
+      signal.throwIfAborted();
+      reason = reasonOf(error);
+    }
+    this.#log.info("a volume journals all its data", { device: this.#device, reason });
+    await this.#unmountUnused(signal);
+    await mountAs("journaled");
+  }
+
+  async #mount(
     capacityBytes: number,
     signal: AbortSignal,
     { loopMode, dataMode }: { loopMode: LoopMode; dataMode: DataMode },
@@ -382,8 +413,8 @@ export class FileSystem {
   }
 
   /**
-   * Unmounts the file system so that e2fsck can run. It must not have been bind-mounted yet. Throws if a new
-   * mount namespace still holds it.
+   * Unmounts the file system so that e2fsck can run, or its data mode can change. It must not have been
+   * bind-mounted yet. Throws if a new mount namespace still holds it.
    */
   async #unmountUnused(signal: AbortSignal): Promise<void> {
     const loop = this.#loopName()!;
@@ -543,5 +574,6 @@ function mayGrowMounted(): boolean {
 
 function dataModeOf(options: readonly string[]): DataMode | undefined {
   if (options.includes("data=journal")) return "journaled";
-  return options.includes("dioread_nolock") ? undefined : "ordered";
+  if (options.includes("dioread_nolock")) return undefined;
+  return options.includes("nodelalloc") ? "by-inode" : "ordered";
 }

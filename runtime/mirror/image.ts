@@ -12,12 +12,14 @@ import { endOf, rangesOf } from "./resync/block_ranges.ts";
 import { run } from "./context.ts";
 import {
   BLOCK_BYTES,
+  type BlockCopy,
   type BlockRange,
   MAX_COPY_BYTES,
   MAX_LISTED_BLOCKS,
   MIN_COPY_BYTES,
   TRAILER_BYTES,
 } from "./contract.ts";
+import { flagForJournaling } from "./exempt_directories.ts";
 import { decodeStamp, encodeStamp, type MountIdentity, type Stamp, STAMP_BYTES } from "./stamp.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
@@ -117,7 +119,7 @@ export class Image {
    * Creates the disk image file atomically and durably, and formats it unless `isBlank` is set. Throws
    * `invalid` for an invalid size, and `already-exists` if the file exists.
    */
-  async create({ sizeBytes, isBlank = false }: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
+  async create({ sizeBytes, isBlank, journalsByInode }: Parameters<BlockCopy["create"]>[0]): Promise<void> {
     checkSize(sizeBytes);
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
@@ -128,6 +130,7 @@ export class Image {
       await Deno.truncate(draft, sizeBytes);
       const format = sizeBytes < LARGE_BYTES ? FORMAT : `${FORMAT} ${LARGE_FORMAT}`;
       if (!isBlank) await run(["mke2fs", ...format.split(" "), draft]);
+      if (journalsByInode) await flagForJournaling(draft);
       await syncFile(draft);
       await Deno.rename(draft, this.path);
     } finally {

@@ -153,7 +153,7 @@ class QemuCopy implements BlockCopy {
     this.primary = new PrimaryStack(context, { image, mirror: this.mirror });
   }
 
-  create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
+  create(options: Parameters<BlockCopy["create"]>[0]): Promise<void> {
     return this.image.create(options);
   }
 

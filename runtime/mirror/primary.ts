@@ -22,6 +22,7 @@ import {
   type Snapshot,
   SNAPSHOT_REASONS,
 } from "./contract.ts";
+import type { ExemptDirectories } from "./exempt_directories.ts";
 import { FileSystem } from "./file_system.ts";
 import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
@@ -80,6 +81,7 @@ export class PrimaryStack implements Primary, Disposable {
   /** Frees the space of deleted files. Each mount gets a new trimmer. */
   #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
+  readonly #exempting = new Mutex();
   /** Serializes the updates of each mirror's dirty bitmap, by mirror id. */
   readonly #bitmaps = new KeyedLock();
   /** Aborts all calls in progress when the volume is unmounted. */
@@ -181,7 +183,7 @@ export class PrimaryStack implements Primary, Disposable {
     return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back.slowPeers });
   }
 
-  mount(...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Primary["mount"]>): Promise<void> {
+  mount(...[peers, identity, options]: Parameters<Primary["mount"]>): Promise<void> {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
       await this.#mirror.close();
@@ -196,7 +198,7 @@ export class PrimaryStack implements Primary, Disposable {
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
-          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode, dataMode }),
+          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode, ...options }),
           scope.signal,
         ).catch(async (error) => {
           const hasDataPath = !scope.signal.aborted && await this.#front.daemon.process() !== undefined;
@@ -208,6 +210,18 @@ export class PrimaryStack implements Primary, Disposable {
         throw error;
       }
     });
+  }
+
+  areJournaled(paths: readonly string[]): Promise<boolean> {
+    return this.#withExempt((exempt) => exempt.areJournaled(paths));
+  }
+
+  createExempt(path: string): Promise<void> {
+    return this.#withExempt((exempt) => exempt.create(path));
+  }
+
+  exemptIfEmpty(path: string, signal?: AbortSignal): Promise<void> {
+    return this.#withExempt((exempt) => exempt.replaceIfEmpty(path), signal);
   }
 
   async bind(target: string): Promise<void> {
@@ -477,6 +491,17 @@ export class PrimaryStack implements Primary, Disposable {
       () => this.#stamper.checkpoint(peer.id, { isStillServed, signal }),
     );
     await untilAborted(stamped, signal);
+  }
+
+  /** Runs `work` after the earlier calls of this kind. Rejects at the unmount, even if the volume is stalled. */
+  async #withExempt<T>(work: (exempt: ExemptDirectories) => Promise<T>, signal?: AbortSignal): Promise<T> {
+    using scope = new AbortScope([signal, this.#calls.signal]);
+    const done = this.#exempting.runExclusive(() => {
+      scope.signal.throwIfAborted();
+      this.#requireMount("read the directories of");
+      return work(this.#fileSystem.exempt);
+    });
+    return await untilAborted(done, scope.signal);
   }
 
   #cancelCalls(): void {

@@ -18,6 +18,8 @@ export interface Superblock {
 
 const [START, LENGTH] = [1_024, 1_024];
 const STATE_ERRORS = 2;
+/** The inode flag `+j`, with which ext4 journals a file's data. */
+export const JOURNAL_DATA_FLAG = 0x4000;
 /**
  * Number of blocks that `resize2fs` requires in a last block group besides the tables: two bitmaps, a
  * superblock, and 50 for data.
@@ -49,4 +51,23 @@ export async function readSuperblock(device: string): Promise<Superblock> {
     errorCount,
     filledBytes: blocks * blockBytes + (Number.isInteger(groups) ? groupBytes : 0),
   };
+}
+
+/**
+ * Returns whether the root directory of an unmounted file system has {@linkcode JOURNAL_DATA_FLAG}. The flag is
+ * set when the image is created, so the journal need not be replayed first. See group_descr.rst and inodes.rst.
+ */
+export async function hasJournaledRoot(device: string): Promise<boolean> {
+  using file = await Deno.open(device);
+  const read = async (offset: number, length: 2 | 4) => {
+    const bytes = new Uint8Array(4);
+    await file.seek(offset, Deno.SeekMode.Start);
+    await file.read(bytes.subarray(0, length));
+    return new DataView(bytes.buffer).getUint32(0, true);
+  };
+  // All our images have blocks of 4 KiB, so the group descriptors begin in the second block.
+  const blockBytes = 4_096;
+  const inodeTable = await read(blockBytes + 0x8, 4) * blockBytes;
+  const rootInode = inodeTable + await read(START + 0x58, 2);
+  return (await read(rootInode + 0x20, 4) & JOURNAL_DATA_FLAG) !== 0;
 }

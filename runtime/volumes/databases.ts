@@ -15,6 +15,8 @@ export interface Database {
   targets: readonly string[];
   /** Name of a file that the database creates in its data directory. */
   marker: string;
+  /** Matches the usual names of the database's images and directories. */
+  keyword: RegExp;
   /** The environment variable that chooses another data directory. */
   variable?: string;
 }
@@ -25,11 +27,17 @@ const DATABASES: readonly Database[] = [
     name: "PostgreSQL",
     targets: ["/var/lib/postgresql", "/bitnami/postgresql"],
     marker: "PG_VERSION",
+    keyword: /postg|pgvector|timescale/,
     variable: "PGDATA",
   },
-  { name: "MariaDB", targets: ["/bitnami/mariadb"], marker: "aria_log_control" },
-  { name: "MySQL or MariaDB", targets: ["/var/lib/mysql", "/bitnami/mysql"], marker: "ibdata1" },
-  { name: "MongoDB", targets: ["/data/db", "/bitnami/mongodb"], marker: "WiredTiger" },
+  { name: "MariaDB", targets: ["/bitnami/mariadb"], marker: "aria_log_control", keyword: /mariadb/ },
+  {
+    name: "MySQL or MariaDB",
+    targets: ["/var/lib/mysql", "/bitnami/mysql"],
+    marker: "ibdata1",
+    keyword: /mysql/,
+  },
+  { name: "MongoDB", targets: ["/data/db", "/bitnami/mongodb"], marker: "WiredTiger", keyword: /mongo/ },
 ];
 
 /** Maximum number of entries of a directory that {@linkcode databaseIn} searches for subdirectories. */
@@ -74,6 +82,17 @@ export function databaseAt(target: string, env: readonly string[] = []): Databas
     if (chosen && isWithin(posix.resolve(chosen.slice(chosen.indexOf("=") + 1)), path)) return true;
     return targets.some((each) => isWithin(path, each));
   });
+}
+
+/**
+ * Like {@linkcode databaseAt}, but the target or the image must also name the database. Any program may use
+ * `/data/db`, or get PGDATA from an environment file that it shares with PostgreSQL.
+ */
+export function isSurelyDatabase(
+  target: string,
+  { env, imageRef }: { env: readonly string[]; imageRef: string },
+): boolean {
+  return databaseAt(target, env)?.keyword.test(`${target} ${imageRef}`) ?? false;
 }
 
 /**

@@ -2,10 +2,11 @@ import { create } from "@bufbuild/protobuf";
 import { ConvertVolumesRequestSchema } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
-import { slotId } from "../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory, slotId } from "../../../runtime/volumes/generated_names.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { overlap, writtenPaths } from "../../spec/database_directories.ts";
 import { writerCount } from "../../spec/service_groups.ts";
 import { dataModeFor, suffices } from "../../storage/mirrors/core/data_mode.ts";
 import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
@@ -202,8 +203,8 @@ export class AppCopies {
   }
 
   /**
-   * Returns a warning for each volume that gets a second writing container in this revision. Its disk image
-   * must then be remounted with data journaling, which may restart its services. See
+   * Returns a warning for each volume or database's directory that gets a second writing container in this
+   * revision. The disk image must then be remounted with data journaling, which may restart its services. See
    * `Conversions.remountIfShared`.
    */
   #newlyShared(revision: AppRevision, before: AppRevision | undefined): string[] {
@@ -211,13 +212,20 @@ export class AppCopies {
     const modeIn = (each: AppRevision | undefined, name: string) =>
       dataModeFor(name, writerCount(servicesOf(each), name));
     const names = new Set(servicesOf(before).flatMap(({ template }) => requestedVolumes(template!)));
-    return this.#registers([...names])
-      .filter((register) =>
-        hasImage(register) && !suffices(modeIn(before, register.name), modeIn(revision, register.name))
-      )
-      .map(({ name }) =>
-        `volume ${name} gets a second writer, so it will journal its data, which slows commits down; ` +
-        "for that, its services may restart once after the deployment"
+    const changeOf = (volume: string) => {
+      if (!isOfManagedDirectory(volume)) {
+        if (suffices(modeIn(before, volume), modeIn(revision, volume))) return undefined;
+        return `volume ${volume} gets a second writer, so it will journal its data`;
+      }
+      const { others } = writtenPaths(servicesOf(revision), { volume });
+      const shared = writtenPaths(servicesOf(before), { volume }).databases
+        .find((path) => others.some((other) => overlap(path, other)));
+      return shared &&
+        `the database's directory .${shared} gets another writer, so volume ${volume} will journal all its data`;
+    };
+    return this.#registers([...names]).filter(hasImage).flatMap(({ name }) => changeOf(name) ?? [])
+      .map((change) =>
+        `${change}, which slows commits down; for that, its services may restart once after the deployment`
       );
   }
 

@@ -271,12 +271,13 @@ export class AppStore
    * Counts the services that write to a volume; see {@linkcode VolumeWriters.writersOf}. During a rollout,
    * the services of both revisions count.
    */
-  writersOf(volume: string): { count: number; isRollingOut: boolean } {
-    const writers = { count: 0, isRollingOut: false };
+  writersOf(volume: string): ReturnType<VolumeWriters["writersOf"]> {
+    const writers: ReturnType<VolumeWriters["writersOf"]> = { count: 0, isRollingOut: false, services: [] };
     for (const application of this.#names) {
       const group = this.groupWith(application, volume);
       if (group === undefined) continue;
       const rollout = this.rollout(application)?.value;
+      writers.services.push(...group.services);
       writers.count += writerCount(group.services, volume);
       writers.isRollingOut ||= rollout?.phase === "rolling" ||
         rollout?.revision !== this.record(application)?.revision;

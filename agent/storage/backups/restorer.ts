@@ -10,6 +10,8 @@ import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_
 import type { OffsiteBackup } from "./catalog.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { type ReadableSnapshot, type Restic, ResticError } from "./restic.ts";
+import { directoriesInSnapshot } from "./snapshot_directories.ts";
+import type { ReadRepository } from "./sparse_files.ts";
 import { newerBackupProblem, unreachableBackups } from "./unreachable_backups.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 import { wantsImage } from "../volumes/core/mirroring.ts";
@@ -148,7 +150,11 @@ export class Restorer {
         signal: scope.signal,
       }).catch(suspect);
     };
-    return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
+    const read: ReadRepository = (args, onStdout) => restic.run(args, { ...run, onStdout });
+    const directoriesAmong = (paths: readonly string[]) =>
+      directoriesInSnapshot(snapshot, { paths, read }).catch(suspect);
+    const content = { workload, target, sizeBytes, directoriesAmong, fill };
+    return { atMs: Number(backup.atMs), newestMs, content };
   }
 
   /**

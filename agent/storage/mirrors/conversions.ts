@@ -3,12 +3,12 @@ import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { imageUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
-import { SPACE_CHECK_MS } from "../volumes/directory_copies.ts";
+import { directoriesAmong, SPACE_CHECK_MS } from "../volumes/directory_copies.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { suffices } from "./core/data_mode.ts";
 import { amend, beginMirroring, endMirroring } from "./core/steps.ts";
 import type { Sizing } from "./sizing.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -89,29 +89,30 @@ export class Conversions {
   }
 
   /**
-   * Remounts a volume with ext4 data journaling once it has gained a second writer. ext4 cannot change the
-   * data mode of an existing mount.
+   * Remounts a volume with ext4 data journaling once it has gained a second writer, or once a service can write
+   * to a directory that was exempted for a database. ext4 cannot change the data mode of an existing mount.
    *
    * The remount restarts the volume's workloads, so it waits until their rollout has finished. A mount made
    * by version 0.4.0 is left to {@linkcode remountUnused}, because an upgrade must not restart anything.
    */
   async remountIfShared(): Promise<void> {
-    const { apps, note } = this.#context;
+    const { apps, directories, note } = this.#context;
     const { name } = this.#mount;
-    if (await this.insufficientMode() !== "ordered" || apps.writersOf(name).isRollingOut) return;
+    if (await this.insufficientMode() !== "unjournaled" || apps.writersOf(name).isRollingOut) return;
     await this.#interrupt(async () => {
       if (await this.insufficientMode() === undefined) return;
+      using _sealed = await directories.managedDirectories?.seal([name]);
       await this.#withoutUsers(() => this.#remount());
-      note(
-        `the services of volume "${name}" have restarted, because it now has several writers and journals its data`,
-      );
+      const reason = isOfManagedDirectory(name)
+        ? "journals all its data, since another service can write to a database's directory"
+        : "has several writers and journals its data";
+      note(`the services of volume "${name}" have restarted, because it now ${reason}`);
     });
   }
 
   /**
-   * Remounts the volume before a workload is created, if the mount has a weaker ext4 data mode
-   * (`data=ordered` instead of `data=journal`) than the volume needs. Does nothing if any workload may have
-   * files of the volume open.
+   * Remounts the volume before a workload is created, if the mount has a weaker ext4 data mode than the volume
+   * needs. Does nothing if any workload may have files of the volume open.
    */
   async remountUnused(): Promise<void> {
     const { manager, directories } = this.#context;
@@ -135,16 +136,15 @@ export class Conversions {
   }
 
   /**
-   * Returns the ext4 data mode of the current mount if a new mount would give stronger crash guarantees.
-   * Otherwise returns undefined.
+   * Returns what is wrong with the current mount if a new mount would give stronger crash guarantees. Otherwise
+   * returns undefined.
    */
-  async insufficientMode(): Promise<"ordered" | "of-0.4.0" | undefined> {
+  async insufficientMode(): Promise<"unjournaled" | "of-0.4.0" | undefined> {
     const mount = this.#mount;
     const state = mount.isOpen ? await mount.copy.primary.fileSystem() : undefined;
-    if (state === undefined || state.isDamaged || suffices(state.dataMode, mount.wantedDataMode)) {
-      return undefined;
-    }
-    return state.dataMode === undefined ? "of-0.4.0" : "ordered";
+    if (state === undefined || state.isDamaged) return undefined;
+    if (await mount.journaling.isSufficient(mount.copy.primary, state.dataMode)) return undefined;
+    return state.dataMode === undefined ? "of-0.4.0" : "unjournaled";
   }
 
   /**
@@ -229,7 +229,10 @@ export class Conversions {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
     }
     const sizeBytes = await this.#sizing.firstSize(register, dataBytes);
-    await files.create(nextCopy(register, primary.copyId), { sizeBytes });
+    await files.create(nextCopy(register, primary.copyId), {
+      sizeBytes,
+      journalsByInode: isOfManagedDirectory(name),
+    });
     let isProposed = false;
     try {
       const { primary: primaryCopy } = mount.copy;
@@ -267,7 +270,7 @@ export class Conversions {
   /** Mounts the new disk image, runs `pass` to copy the volume's files into it, and unmounts it again. */
   async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
     const { store, signal } = this.#context;
-    const { name, directory, copy: { primary: primaryCopy } } = this.#mount;
+    const { name, directory, journaling, copy: { primary: primaryCopy } } = this.#mount;
     const failure = (reason: string) => refusal(name, { action: "convert", reason });
     if (!await exists(directory.data)) {
       if ((await store.get(name))?.workload !== "") throw failure("its data is missing");
@@ -277,7 +280,12 @@ export class Conversions {
     // Flush the disk image periodically, to detect whether its writes have stalled. Nothing else monitors
     // this temporary mount, so a stall would otherwise hang the conversion forever.
     const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => primaryCopy.flush(signal) };
-    await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => primaryCopy.abort(), signal });
+    const fill = async (signal: AbortSignal) => {
+      const { databases } = await journaling.paths();
+      await journaling.beforeFilling(primaryCopy, await directoriesAmong(databases, directory.data));
+      await pass(signal);
+    };
+    await guarded(fill, { checks: [this.#spaceCheck, flush], unblock: () => primaryCopy.abort(), signal });
     if (!await primaryCopy.unmount()) throw failure("its copy cannot be written");
   }
 

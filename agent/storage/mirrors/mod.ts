@@ -283,6 +283,14 @@ function mirroredVolumes(
         });
       }
     },
+    async beforeStart(name, signal) {
+      const primary = primaryOf(name);
+      if (primary !== undefined) await held.find(name)!.mount.journaling.beforeStart(primary, signal);
+    },
+    async beforeFilling(name, paths) {
+      const primary = primaryOf(name);
+      if (primary !== undefined) await held.find(name)!.mount.journaling.beforeFilling(primary, paths);
+    },
     close: (name) => held.close(name),
     vacate: (name) => held.vacate(name),
     images,

@@ -6,6 +6,7 @@ import { guarded } from "../../../runtime/lib/guard.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Primary } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
+import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register } from "../volumes/core/register.ts";
@@ -21,6 +22,7 @@ import { firstSize } from "./core/growth.ts";
 import { leastSize } from "./core/mirror_settings.ts";
 import { setStaged } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+import { Journaling } from "./journaling.ts";
 import { askAge } from "./mirror_ages.ts";
 import { RESYNC_BYTES_PER_SECOND } from "./repairs.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
@@ -64,7 +66,10 @@ export class RestoredImages implements ImageRestores {
       : Math.max(mirroring.sizeBytes, leastSize(dataBytes));
     await using draft = files.openDraft(dir);
     const { copy, copy: { primary } } = draft;
-    await copy.create({ sizeBytes });
+    await copy.create({ sizeBytes, journalsByInode: isOfManagedDirectory(name) });
+    const journaling = new Journaling(this.#context, name);
+    const { databases } = await journaling.paths(content.services);
+    const exempt = databases.length > 0 ? await content.directoriesAmong?.(databases) ?? [] : [];
     const check = async () => {
       const reason = await this.#problemOf(primary).catch(reasonOf);
       if (reason !== undefined) throw refusal(name, { action: "restore", reason });
@@ -75,6 +80,7 @@ export class RestoredImages implements ImageRestores {
       // newer writes.
       await primary.mount([], { mountId: randomId(), epoch: 0 });
       await primary.bind(`${dir}/data`);
+      await journaling.beforeFilling(primary, exempt);
       await content.fill(dir, signal);
       await primary.flush(signal);
     }, {

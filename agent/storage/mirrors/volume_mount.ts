@@ -3,7 +3,6 @@ import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   type BlockCopy,
-  type DataMode,
   type DataPath,
   FileSystemError,
   type Peer,
@@ -25,7 +24,6 @@ import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { dataModeFor } from "./core/data_mode.ts";
 import { hasRepeatedError, isDisputed, isErrorOnRecord } from "./core/disputes.ts";
 import {
   type Effect,
@@ -40,6 +38,7 @@ import {
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { StallVerdicts, witnessesOf } from "./core/verdict.ts";
 import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
+import { Journaling } from "./journaling.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
@@ -77,6 +76,7 @@ export class VolumeMount {
   readonly name: string;
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
+  readonly journaling: Journaling;
   /**
    * The mirror whose resync the mount is waiting for because of `min_copies`, with its progress from 0 to 1.
    */
@@ -138,6 +138,7 @@ export class VolumeMount {
     this.name = value.name;
     this.primary = { holder: value.holder, copyId: value.copyId };
     this.directory = new VolumeDirectory(value.name, context);
+    this.journaling = new Journaling(context, value.name);
   }
 
   /** The latest known replicated state of the volume. */
@@ -159,11 +160,6 @@ export class VolumeMount {
     if (this.isOpen) return true;
     return await this.#context.files.has(this.primary.copyId) &&
       await this.copy.primary.fileSystem() !== undefined;
-  }
-
-  /** The ext4 data mode that the next mount will use. */
-  get wantedDataMode(): DataMode {
-    return dataModeFor(this.name, this.#context.apps.writersOf(this.name).count);
   }
 
   /**
@@ -775,9 +771,9 @@ export class VolumeMount {
     }
   }
 
-  #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
+  async #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
     const peers = mirrors.map((each) => this.peer(each));
-    return this.copy.primary.mount(peers, identity, { dataMode: this.wantedDataMode });
+    await this.copy.primary.mount(peers, identity, await this.journaling.options());
   }
 
   /**

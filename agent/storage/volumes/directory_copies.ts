@@ -1,4 +1,5 @@
 import { once } from "node:events";
+import { posix } from "node:path";
 import type { PrecopyRequest } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -107,6 +108,8 @@ export class DirectoryCopies {
       await sources.copy(request, { target: volumes.store.dataPath(request.volume), onProgress }),
     );
     await this.#create(request, signal);
+    const databases = await directoriesAmong(request.databasePaths, request.path);
+    await volumes.copies.mirrors?.beforeFilling(request.volume, databases);
     await this.#whileSpaceLasts(copy.begin, signal);
     return copy;
   }
@@ -142,4 +145,14 @@ export class DirectoryCopies {
     const checks = [{ everyMs: SPACE_CHECK_MS, check: () => this.#options.volumes.requireSpace([]) }];
     await guarded(work, { checks, signal });
   }
+}
+
+/** Returns those of the paths in the directory `top` that are directories. */
+export async function directoriesAmong(paths: readonly string[], top: string): Promise<string[]> {
+  const found: string[] = [];
+  for (const path of paths) {
+    const entry = await Deno.lstat(top + posix.resolve("/", path)).catch(() => undefined);
+    if (entry?.isDirectory) found.push(path);
+  }
+  return found;
 }

@@ -135,6 +135,10 @@ export interface MirroredVolumes {
    * majority.
    */
   open(name: string): Promise<void>;
+  /** Prepares a mounted volume for the start of a workload; see `Journaling.beforeStart`. */
+  beforeStart(name: string, signal?: AbortSignal): Promise<void>;
+  /** Creates directories of databases in a mounted volume that is about to be filled; see `Journaling.beforeFilling`. */
+  beforeFilling(name: string, paths: readonly string[]): Promise<void>;
   /** Unmounts a volume that is being removed. The caller must hold the lock for the volume's name. */
   close(name: string): Promise<void>;
   /**

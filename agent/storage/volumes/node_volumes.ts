@@ -683,6 +683,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
     await this.#leases.require(volume);
     if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
+    await this.copies.mirrors?.beforeStart(name, signal);
     this.copies.managedDirectories?.wake(name);
   }
 

@@ -132,6 +132,19 @@ export class MemoryPrimary implements Primary {
     }
   }
 
+  /** The simulated image has no exempt directories. */
+  areJournaled(): Promise<boolean> {
+    return Promise.resolve(true);
+  }
+
+  createExempt(): Promise<void> {
+    return Promise.resolve();
+  }
+
+  exemptIfEmpty(): Promise<void> {
+    return Promise.resolve();
+  }
+
   /** Clears the simulated mount's `dataMode`, so that it looks as if release 0.4.0 had mounted the volume. */
   forgetDataMode(): void {
     this.#requireMount().dataMode = undefined;

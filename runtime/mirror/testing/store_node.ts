@@ -1,4 +1,4 @@
-import type { BlockCopy, BlockStore, DataMode, PassOptions, Peer } from "../contract.ts";
+import type { BlockCopy, BlockStore, DataOptions, PassOptions, Peer } from "../contract.ts";
 
 /** Options for a resync or comparison without a rate limit. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
@@ -44,7 +44,7 @@ export abstract class StoreNode implements Peer {
     return this.store.copy(this.id, this.image);
   }
 
-  async mount(peers: readonly Peer[], options?: { dataMode?: DataMode }): Promise<void> {
+  async mount(peers: readonly Peer[], options?: DataOptions): Promise<void> {
     await this.copy.primary.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 }, options);
     await this.copy.primary.bind(this.data);
   }

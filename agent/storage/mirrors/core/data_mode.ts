@@ -11,10 +11,12 @@ import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_name
 
 /**
  * Returns the ext4 data mode for a volume that `writerCount` replicas mount writable. The volume of a managed
- * directory always counts as having several writers, because programs on the host also write to it.
+ * directory always counts as having several writers, because programs on the host also write to it. It journals
+ * by inode, so that the directories of databases can be exempt.
  */
 export function dataModeFor(name: string, writerCount: number): DataMode {
-  return isOfManagedDirectory(name) || writerCount > 1 ? "journaled" : "ordered";
+  if (isOfManagedDirectory(name)) return "by-inode";
+  return writerCount > 1 ? "journaled" : "ordered";
 }
 
 /**

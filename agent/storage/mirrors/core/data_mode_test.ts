@@ -3,7 +3,7 @@ import { nodeVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { dataModeFor, suffices } from "./data_mode.ts";
 
 Deno.test("managed directories and volumes with several writers journal their data", () => {
-  assert.equal(dataModeFor(nodeVolumeName("shop", { path: "/srv/shop", count: 1 }), 0), "journaled");
+  assert.equal(dataModeFor(nodeVolumeName("shop", { path: "/srv/shop", count: 1 }), 0), "by-inode");
   assert.equal(dataModeFor("shop_data", 2), "journaled");
   assert.equal(dataModeFor("shop_data", 1), "ordered");
 });

@@ -1,4 +1,5 @@
 import { mountAtPrivatePath, packFiles } from "../../../../agent/node/root_access.ts";
+import { writtenPaths } from "../../../../agent/spec/database_directories.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -28,7 +29,13 @@ export interface Transfer extends CopiedDirectory {
    */
   readonly isDirect: boolean;
   /** Mirroring and snapshot settings of the new volume; see `PrecopyRequest`. */
-  readonly settings: { copies: number; minCopies: number; snapshots: boolean; joins: string[] };
+  readonly settings: {
+    copies: number;
+    minCopies: number;
+    snapshots: boolean;
+    joins: string[];
+    databasePaths: string[];
+  };
 }
 
 /**
@@ -60,6 +67,7 @@ export async function planTransfers(
       minCopies: Math.max(0, ...members.map((service) => minCopiesOf(service, wanted))),
       joins: volumes.filter((name) => name !== volume),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
+      databasePaths: writtenPaths(members, { volume }).databases,
     };
     return { ...directory, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
   });

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/node_folder.proto.
  */
 export const file_hypercore_v1_node_folder: GenFile = /*@__PURE__*/
-  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSKIAQoOUHJlY29weVJlcXVlc3QSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYBCABKAkSEgoKc2l6ZV9ieXRlcxgFIAEoBBIOCgZjb3BpZXMYBiABKA0SEgoKbWluX2NvcGllcxgHIAEoDRIRCglzbmFwc2hvdHMYCCABKAgSDQoFam9pbnMYCSADKAkiNQoSQ2F0Y2hVcENvcHlSZXF1ZXN0Eg4KBnZvbHVtZRgCIAEoCRIPCgdpc19sYXN0GAMgASgIIhQKEkZvbGRlckNvcHlSZXNwb25zZTKvAQoRTm9kZUZvbGRlclNlcnZpY2USSwoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2UwARJNCgdDYXRjaFVwEiAuaHlwZXJjb3JlLnYxLkNhdGNoVXBDb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("Ch5oeXBlcmNvcmUvdjEvbm9kZV9mb2xkZXIucHJvdG8SDGh5cGVyY29yZS52MSKgAQoOUHJlY29weVJlcXVlc3QSDAoEcGF0aBgBIAEoCRIOCgZ2b2x1bWUYBCABKAkSEgoKc2l6ZV9ieXRlcxgFIAEoBBIOCgZjb3BpZXMYBiABKA0SEgoKbWluX2NvcGllcxgHIAEoDRIRCglzbmFwc2hvdHMYCCABKAgSDQoFam9pbnMYCSADKAkSFgoOZGF0YWJhc2VfcGF0aHMYCiADKAkiNQoSQ2F0Y2hVcENvcHlSZXF1ZXN0Eg4KBnZvbHVtZRgCIAEoCRIPCgdpc19sYXN0GAMgASgIIhQKEkZvbGRlckNvcHlSZXNwb25zZTKvAQoRTm9kZUZvbGRlclNlcnZpY2USSwoHUHJlY29weRIcLmh5cGVyY29yZS52MS5QcmVjb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2UwARJNCgdDYXRjaFVwEiAuaHlwZXJjb3JlLnYxLkNhdGNoVXBDb3B5UmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb2xkZXJDb3B5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.PrecopyRequest
@@ -58,6 +58,13 @@ export type PrecopyRequest = Message<"hypercore.v1.PrecopyRequest"> & {
    * @generated from field: repeated string joins = 9;
    */
   joins: string[];
+
+  /**
+   * The subdirectories to which only a database will write, such as "/db". A mirrored volume does not journal their data.
+   *
+   * @generated from field: repeated string database_paths = 10;
+   */
+  databasePaths: string[];
 };
 
 /**
