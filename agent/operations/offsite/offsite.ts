@@ -307,12 +307,18 @@ export class Offsite {
     const { repository } = search;
     const { snapshot, workload, target } = saved;
     const sizeBytes = await repository.sizeOf(snapshot);
-    const fill = async (dir: string, signal?: AbortSignal) => {
-      await using again = await TargetRepository.open(repository.target, {
+    const openAgain = () =>
+      TargetRepository.open(repository.target, {
         dir: this.#options.dir,
         resticProcesses: repository.resticProcesses,
         signal: repository.signal,
       });
+    const directoriesAmong = async (paths: readonly string[]) => {
+      await using again = await openAgain();
+      return await again.directoriesIn(snapshot, paths);
+    };
+    const fill = async (dir: string, signal?: AbortSignal) => {
+      await using again = await openAgain();
       using operation = this.#options.volumes.operations.begin(name, {
         kind: "restore",
         totalBytes: sizeBytes,
@@ -323,7 +329,7 @@ export class Offsite {
       atMs: Number(saved.atMs),
       isImage: wantsImage(saved.mirroring),
       mirroring: mirroringOf(saved),
-      content: { workload, target, sizeBytes, fill },
+      content: { workload, target, sizeBytes, directoriesAmong, fill },
     };
   }
 

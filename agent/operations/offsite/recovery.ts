@@ -39,7 +39,7 @@ import {
   recoverRecords,
   requireReadable,
 } from "./saved_records.ts";
-import { failoverGroups, mirroringOf } from "./saved_mirroring.ts";
+import { desiredServices, failoverGroups, mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
 import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
@@ -231,6 +231,7 @@ export class Recovery {
     const present = new Set(volumeRecords.holders().map(({ id }) => id));
     const volumes: RecoveredVolume[] = [];
     const setAside: RecoveredVolume[] = [];
+    const services = desiredServices(saved);
     for (
       const { id, name, snapshot, generation, epoch, workload, target, ...volume } of withUniqueNames(
         saved.volumes,
@@ -257,7 +258,10 @@ export class Recovery {
         });
         await repository.restore(snapshot, dir, { onProgress: operation.report, signal });
       };
-      const content = snapshot === "" ? undefined : { workload, target, sizeBytes, fill };
+      const directoriesAmong = (paths: readonly string[]) => repository.directoriesIn(snapshot, paths);
+      const content = snapshot === ""
+        ? undefined
+        : { workload, target, sizeBytes, services, directoriesAmong, fill };
       const mirroring = content && mirroringOf(volume);
       const recovered = { id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring };
       const onNoSpace = (reason: string) => {

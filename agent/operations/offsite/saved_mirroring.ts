@@ -1,6 +1,8 @@
+import { fromBinary } from "@bufbuild/protobuf";
+import { AppRecordSchema, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { SavedCluster, SavedVolume } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
-import { REVISION } from "../../scheduling/apps/app_store.ts";
+import { APP, REVISION } from "../../scheduling/apps/app_store.ts";
 import { decodeRevision } from "../../scheduling/apps/changes/revision_encoding.ts";
 import { serviceGroups } from "../../scheduling/apps/core/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -19,6 +21,23 @@ export function mirroringOf({ mirroring }: Pick<SavedVolume, "mirroring">): Reco
     sizeBytes: Number(mirroring.sizeBytes),
     limitBytes: Number(mirroring.limitBytes),
   };
+}
+
+/** Returns the services in the desired revisions of a backup's applications. */
+export function desiredServices({ records }: Pick<SavedCluster, "records">): Service[] {
+  const desired = new Set(
+    records.filter(({ key }) => key.startsWith(APP))
+      .map(({ key, value }) =>
+        `${REVISION}${key.slice(APP.length)}/${fromBinary(AppRecordSchema, value).revision}`
+      ),
+  );
+  return records.filter(({ key }) => desired.has(key)).flatMap(({ value }) => {
+    try {
+      return decodeRevision(value).services.map(({ service }) => service!);
+    } catch {
+      return []; // A damaged revision must not prevent the recovery of the volumes.
+    }
+  });
 }
 
 /**

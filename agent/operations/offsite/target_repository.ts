@@ -43,6 +43,7 @@ import {
   watchRestore,
 } from "../../storage/backups/restic_progress.ts";
 import { OldResticError, requireRestic, type ResticFeatures } from "../../storage/backups/restic_version.ts";
+import { directoriesInSnapshot } from "../../storage/backups/snapshot_directories.ts";
 import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 import { formatOf } from "./saved_records.ts";
@@ -226,6 +227,14 @@ export class TargetRepository implements AsyncDisposable {
   /** Returns the disk space that is needed to restore a snapshot, in bytes. */
   sizeOf(snapshot: string): Promise<number> {
     return restoredSize(snapshot, (args, onStdout) => this.#run(args, { onStdout }));
+  }
+
+  /** Returns those of the paths that are directories in a volume's snapshot. */
+  directoriesIn(snapshot: string, paths: readonly string[]): Promise<string[]> {
+    return directoriesInSnapshot(snapshot, {
+      paths,
+      read: (args, onStdout) => this.#run(args, { onStdout }),
+    });
   }
 
   /** Restores the directory `data` of a volume's snapshot into an empty directory. */

@@ -54,7 +54,7 @@ import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 
-const APP = "app/";
+export const APP = "app/";
 export const REVISION = "app-revision/";
 const ROLLOUT = "app-rollout/";
 const HOSTNAMES = "app-hostnames/";
