@@ -43,7 +43,7 @@ import {
   watchRestore,
 } from "../../storage/backups/restic_progress.ts";
 import { OldResticError, requireRestic, type ResticFeatures } from "../../storage/backups/restic_version.ts";
-import { directoriesInSnapshot } from "../../storage/backups/snapshot_directories.ts";
+import { directoriesInSnapshot } from "../../storage/backups/restorer.ts";
 import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 import { formatOf } from "./saved_records.ts";

@@ -6,7 +6,7 @@ import { isOfManagedDirectory, slotId } from "../../../runtime/volumes/generated
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { overlap, writtenPaths } from "../../spec/database_directories.ts";
+import { overlap, writtenPaths } from "../../spec/home/written_paths.ts";
 import { writerCount } from "../../spec/service_groups.ts";
 import { dataModeFor, suffices } from "../../storage/mirrors/core/data_mode.ts";
 import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";

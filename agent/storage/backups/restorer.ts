@@ -8,9 +8,9 @@ import type { Registers } from "../volumes/registers.ts";
 import type { Restore } from "../volumes/restores.ts";
 import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
 import type { OffsiteBackup } from "./catalog.ts";
+import { snapshotArgument } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { type ReadableSnapshot, type Restic, ResticError } from "./restic.ts";
-import { directoriesInSnapshot } from "./snapshot_directories.ts";
 import type { ReadRepository } from "./sparse_files.ts";
 import { newerBackupProblem, unreachableBackups } from "./unreachable_backups.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
@@ -211,4 +211,23 @@ export class Restorer {
       places === "" ? "it has no backups" : `its backups are on ${places}, which cannot be reached`,
     );
   }
+}
+
+/** Returns those of the paths that are directories in a volume's snapshot. Each path begins with a slash. */
+export async function directoriesInSnapshot(
+  snapshot: string,
+  { paths, read }: { paths: readonly string[]; read: ReadRepository },
+): Promise<string[]> {
+  const wanted = paths.map((path) => `/data${path}`);
+  const found = new Set<string>();
+  const decoder = new TextDecoder();
+  let rest = "";
+  await read(["ls", "--no-lock", "--json", snapshotArgument(snapshot), ...wanted], (chunk) => {
+    const lines = (rest + decoder.decode(chunk, { stream: true })).split("\n");
+    rest = lines.pop()!;
+    for (const { path, type } of lines.map((line) => JSON.parse(line))) {
+      if (type === "dir" && wanted.includes(path)) found.add(path);
+    }
+  });
+  return paths.filter((_, index) => found.has(wanted[index]));
 }

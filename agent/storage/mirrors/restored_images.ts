@@ -22,7 +22,7 @@ import { firstSize } from "./core/growth.ts";
 import { leastSize } from "./core/mirror_settings.ts";
 import { setStaged } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
-import { Journaling } from "./journaling.ts";
+import { Journaling } from "./journaling/mod.ts";
 import { askAge } from "./mirror_ages.ts";
 import { RESYNC_BYTES_PER_SECOND } from "./repairs.ts";
 import { VolumeDirectory } from "./volume_directory.ts";

@@ -38,7 +38,7 @@ import {
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { StallVerdicts, witnessesOf } from "./core/verdict.ts";
 import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
-import { Journaling } from "./journaling.ts";
+import { Journaling } from "./journaling/mod.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";

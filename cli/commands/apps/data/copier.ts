@@ -1,5 +1,5 @@
 import { mountAtPrivatePath, packFiles } from "../../../../agent/node/root_access.ts";
-import { writtenPaths } from "../../../../agent/spec/database_directories.ts";
+import { writtenPaths } from "../../../../agent/spec/home/written_paths.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -1,12 +1,18 @@
+/**
+ * Chooses the journaling of a mirrored volume, and exempts the directories of databases in a managed directory. See
+ * "Files after a crash" in docs/explanations/mirrors.md.
+ *
+ * @module
+ */
 import { posix } from "node:path";
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { DataMode, DataOptions, Primary } from "../../../runtime/mirror/contract.ts";
-import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
-import { overlap, type WrittenPaths, writtenPaths } from "../../spec/database_directories.ts";
-import type { MirrorContext } from "./context.ts";
-import { dataModeFor, suffices } from "./core/data_mode.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import type { DataMode, DataOptions, Primary } from "../../../../runtime/mirror/contract.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
+import { isWithin } from "../../../../runtime/volumes/names.ts";
+import { overlap, type WrittenPaths, writtenPaths } from "../../../spec/home/written_paths.ts";
+import type { MirrorContext } from "../context.ts";
+import { dataModeFor, suffices } from "../core/data_mode.ts";
 
 type JournalingContext = Pick<MirrorContext, "apps" | "manager" | "directories" | "log">;
 

@@ -5,9 +5,9 @@
  * @module
  */
 import { posix } from "node:path";
-import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { isSurelyDatabase } from "../../runtime/volumes/databases.ts";
-import { isWithin } from "../../runtime/volumes/names.ts";
+import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isSurelyDatabase } from "../../../runtime/volumes/databases.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
 
 /** The paths in a volume to which services can write, each with a leading slash. */
 export interface WrittenPaths {
