@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { inLargeChunks } from "../runtime/lib/chunks.ts";
 import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
@@ -85,13 +86,14 @@ export function denoIo(): Io {
   const given = workingDirectoryPath() ?? Deno.env.get("PWD") ?? "/";
   reenterDirectory(given);
   const directory = workingDirectoryPath() ?? given;
+  let stdin: ReadableStream<Uint8Array> | undefined;
   const streams: Pick<Io, "out" | "err"> = {
     out: (text) => print(Deno.stdout, text),
     err: (text) => print(Deno.stderr, text),
   };
   return {
     ...Deno.stderr.isTerminal() ? withStatus(streams) : streams,
-    stdin: () => Deno.stdin.readable,
+    stdin: () => stdin ??= inLargeChunks(Deno.stdin.readable),
     stdinIsTerminal: Deno.stdin.isTerminal(),
     stdoutIsTerminal: Deno.stdout.isTerminal(),
     stderrIsTerminal: Deno.stderr.isTerminal(),

@@ -1,3 +1,4 @@
+import { inLargeChunks, TAR_RECORD_SIZE } from "../runtime/lib/chunks.ts";
 import { printable } from "./output/mod.ts";
 
 /** Command prefix that removes CAP_MKNOD, so that tar cannot create device nodes from a workload's archive. */
@@ -23,7 +24,7 @@ export async function extract(
   const owners = keepsOwners
     ? kept
     : ["--no-same-owner", keepsModes ? "--same-permissions" : "--no-same-permissions"];
-  const args = ["tar", "--extract", "--file=-", `--directory=${directory}`, ...owners];
+  const args = ["tar", "--extract", "--file=-", TAR_RECORD_SIZE, `--directory=${directory}`, ...owners];
   const child = run(Deno.uid() === 0 ? [...WITHOUT_DEVICES, ...args] : args, { stdin: "piped", signal });
   const errors = new Response(child.stderr).text();
   const writer = child.stdin.getWriter();
@@ -63,7 +64,15 @@ export async function* pack(
   // The flag S excludes the targets of symbolic links from the renaming.
   const renamed = `--transform=s,${isDirectory ? "^\\." : ".*"},${name.replace(/[\\&,]/g, "\\$&")},S`;
   const child = run([
-    ...["tar", "--create", "--file=-", "--sparse", `--directory=${directory || "."}`, ...owners],
+    ...[
+      "tar",
+      "--create",
+      "--file=-",
+      TAR_RECORD_SIZE,
+      "--sparse",
+      `--directory=${directory || "."}`,
+      ...owners,
+    ],
     ...name === file ? [] : [renamed],
     `--add-file=${file}`,
   ], { stdin: "null", signal });
@@ -73,7 +82,7 @@ export async function* pack(
 async function* outputOf(child: Deno.ChildProcess): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const errors = new Response(child.stderr).text();
   try {
-    yield* child.stdout;
+    yield* inLargeChunks(child.stdout, { fills: true });
     check(await child.status, await errors);
   } finally {
     kill(child);

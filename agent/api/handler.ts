@@ -55,7 +55,7 @@ import { wrongProtocol } from "./wrong_protocol.ts";
  * Maximum size of a single write to a response, in bytes. On HTTP/2, each write waits until the connection has drained
  * (backpressure).
  */
-const PIECE_BYTES = 65_536;
+const PIECE_BYTES = 256 << 10;
 /** Maximum timeout that a client may set for a call, milliseconds. */
 export const MAX_DEADLINE_MS = 24 * 3_600_000;
 /**

@@ -249,6 +249,8 @@ const http2Settings = {
   maxConcurrentStreams: MAX_CONCURRENT_STREAMS,
   maxHeaderListSize: MAX_HEADER_BYTES,
   initialWindowSize: WINDOW_BYTES,
+  // Each frame of an upload passes through several streams, so large frames save CPU time.
+  maxFrameSize: WINDOW_BYTES,
 };
 const SESSION_MEBIBYTES = 16;
 

@@ -8,7 +8,6 @@ import { type DescMessage, type DescMethod, ScalarType } from "@bufbuild/protobu
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
 import { Code, ConnectError } from "@connectrpc/connect";
 import {
-  encodeEnvelope,
   envelopeDecompress,
   readAllBytes,
   transformSplitEnvelope,
@@ -17,6 +16,7 @@ import {
 import { compressionGzip } from "@connectrpc/connect-node";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { MAX_JSON_DEPTH } from "../../runtime/lib/json.ts";
+import { envelopePrefix } from "../rpc/envelope_prefix.ts";
 import { MAX_MESSAGE_BYTES, MAX_REQUEST_OBJECTS, MAX_REQUEST_VALUES } from "./call_limits.ts";
 
 const [QUOTE, BACKSLASH, COMMA, BRACE, BRACKET] = new TextEncoder().encode('"\\,{[');
@@ -43,7 +43,8 @@ export function withCountedBody(
   async function* enveloped(source: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     for await (const envelope of transformSplitEnvelope(MAX_MESSAGE_BYTES)(source)) {
       count((await envelopeDecompress(envelope, compressionGzip, MAX_MESSAGE_BYTES)).data);
-      yield encodeEnvelope(envelope.flags, envelope.data);
+      yield envelopePrefix(envelope.flags, envelope.data.length);
+      yield envelope.data;
     }
   }
   return { ...request, body: /^application\/(connect|grpc)/.test(type) ? enveloped(body) : unary(body) };

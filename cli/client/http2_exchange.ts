@@ -10,12 +10,14 @@ import {
   HEADER_BYTES,
   MAX_PAYLOAD_BYTES,
   PREFACE,
+  putFrameHeader,
   readFrame,
   readSettings,
   readUint32,
   Setting,
 } from "../../agent/proxy/http2/frames.ts";
 import { encodeFields, type HeaderField, HpackDecoder } from "../../agent/proxy/http2/hpack.ts";
+import { SpentBuffers } from "../../runtime/deno/spent_buffers.ts";
 import { writeAll } from "../../runtime/lib/streams.ts";
 
 /** Id of the connection's only stream. */
@@ -24,7 +26,8 @@ const STREAM = 1;
 const DEFAULT_WINDOW_BYTES = 65_535;
 /** Maximum of the response's body that is buffered until the caller reads it, in bytes. */
 export const WINDOW_BYTES = 1 << 20;
-const READ_BYTES = 4 * MAX_PAYLOAD_BYTES;
+/** Size of the buffers that the response is read into, one after the other. */
+const READ_BYTES = 32 * MAX_PAYLOAD_BYTES;
 const HEADER_LIMITS = { maxHeaders: 256, maxHeadBytes: 1 << 20 };
 /** First byte of a TLS alert, with which a TLS server responds to anything but TLS. */
 const TLS_ALERT = 21;
@@ -46,12 +49,16 @@ export class Http2Exchange {
   readonly #conn: Deno.Conn;
   readonly #onClose = new DisposableStack();
   readonly #decoder = new HpackDecoder(HEADER_LIMITS);
+  readonly #spent = new SpentBuffers();
   readonly #unread: ResponsePart[] = [];
   /** The fragments of a header block that is still incomplete. */
   readonly #fragments: Uint8Array[] = [];
   /** How many more bytes of the request's body the server accepts. */
   readonly #windows = { connection: DEFAULT_WINDOW_BYTES, stream: DEFAULT_WINDOW_BYTES };
   #initialWindowBytes = DEFAULT_WINDOW_BYTES;
+  #maxPayloadBytes = MAX_PAYLOAD_BYTES;
+  /** Reused for each piece of the request's body, which follows the room for a frame's header. */
+  #outgoing = new Uint8Array(0);
   #hasLastFrame = false;
   #isPingPending = false;
   /** Set once the connection is closed. It has no error if the response is complete. */
@@ -75,28 +82,37 @@ export class Http2Exchange {
   }
 
   /**
-   * Sends a piece of the request's body, and waits until the server has room for it. Returns false if the
-   * connection is closed.
+   * Sends the concatenation of `parts` as a piece of the request's body, and waits until the server has room for
+   * it. Returns false if the connection is closed. Calls must not overlap.
    */
-  async send(bytes: Uint8Array): Promise<boolean> {
+  async send(...parts: Uint8Array[]): Promise<boolean> {
     const windows = this.#windows;
-    while (bytes.length > 0 && this.#end === undefined) {
-      const count = Math.min(bytes.length, windows.connection, windows.stream, MAX_PAYLOAD_BYTES);
+    const length = parts.reduce((sum, part) => sum + part.length, HEADER_BYTES);
+    if (this.#outgoing.length < length) this.#outgoing = new Uint8Array(length);
+    let filled = HEADER_BYTES;
+    for (const part of parts) {
+      this.#outgoing.set(part, filled);
+      filled += part.length;
+    }
+    this.#spent.add(length);
+    for (let at = HEADER_BYTES; at < length && this.#end === undefined;) {
+      const count = Math.min(length - at, windows.connection, windows.stream, this.#maxPayloadBytes);
       if (count <= 0) {
         await this.#changed.promise;
         continue;
       }
       windows.connection -= count;
       windows.stream -= count;
-      await this.#write(dataFrame(bytes.subarray(0, count)));
-      bytes = bytes.subarray(count);
+      // The header overwrites bytes that have been sent.
+      await this.#write(dataFrame(this.#outgoing.subarray(at - HEADER_BYTES, at + count)));
+      at += count;
     }
     return this.#end === undefined;
   }
 
   /** Ends the request's body. */
   endRequest(): Promise<void> {
-    return this.#write(dataFrame(new Uint8Array(0), Flag.EndStream));
+    return this.#write(dataFrame(new Uint8Array(HEADER_BYTES), Flag.EndStream));
   }
 
   /** Yields the parts of the response. Throws if the connection is closed before the response is complete. */
@@ -138,19 +154,25 @@ export class Http2Exchange {
   }
 
   async #receive(): Promise<void> {
-    const buffer = new Uint8Array(READ_BYTES);
+    let buffer = new Uint8Array(READ_BYTES);
     let filled = 0;
+    let at = 0;
     for (let isFirst = true; this.#end === undefined; isFirst = false) {
       const count = await this.#conn.read(buffer.subarray(filled)).catch(() => null);
       if (count === null) throw closedEarly();
       if (isFirst && buffer[0] === TLS_ALERT) throw new TlsRequiredError("it accepts only TLS");
       filled += count;
-      let at = 0;
+      this.#spent.add(count);
       for (let frame; (frame = readFrame(buffer, at, filled)); at += HEADER_BYTES + frame.payload.length) {
-        this.#handle({ ...frame, payload: frame.payload.slice() });
+        this.#handle(frame);
       }
-      buffer.copyWithin(0, at, filled);
-      filled -= at;
+      if (buffer.length - at < HEADER_BYTES + MAX_PAYLOAD_BYTES) {
+        // The payloads are views of the buffer, so it cannot be reused.
+        const incomplete = buffer.subarray(at, filled);
+        buffer = new Uint8Array(READ_BYTES);
+        buffer.set(incomplete);
+        [at, filled] = [0, incomplete.length];
+      }
       this.#changed.resolve();
       this.#changed = Promise.withResolvers();
     }
@@ -194,6 +216,7 @@ export class Http2Exchange {
 
   #applySettings(payload: Uint8Array): void {
     for (const [id, value] of readSettings(payload)) {
+      if (id === Setting.MaxFrameSize) this.#maxPayloadBytes = value;
       if (id !== Setting.InitialWindowSize) continue;
       this.#windows.stream += value - this.#initialWindowBytes;
       this.#initialWindowBytes = value;
@@ -209,8 +232,9 @@ export class Http2Exchange {
   }
 }
 
-function dataFrame(payload: Uint8Array, flags = 0): Uint8Array {
-  return encodeFrame({ type: FrameType.Data, flags, stream: STREAM, payload });
+/** Turns bytes into a DATA frame, by overwriting the first ones with its header. */
+function dataFrame(bytes: Uint8Array, flags = 0): Uint8Array {
+  return putFrameHeader(bytes, { type: FrameType.Data, flags, stream: STREAM });
 }
 
 function closedEarly(): Error {

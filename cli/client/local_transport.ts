@@ -5,25 +5,23 @@ import {
   fromBinary,
   type MessageInitShape,
   type MessageShape,
-  toBinary,
 } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Transport } from "@connectrpc/connect";
-import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { codeFromHttpStatus, findTrailerError } from "@connectrpc/connect/protocol-grpc";
 import { readUint32 } from "../../agent/proxy/http2/frames.ts";
 import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
+import { envelopePrefix, PREFIX_BYTES } from "../../agent/rpc/envelope_prefix.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost } from "../../runtime/lib/hosts.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Io } from "../io.ts";
 import { Http2Exchange } from "./http2_exchange.ts";
+import { messageParts } from "./message_parts.ts";
 import type { ServerAddress } from "./port_owners.ts";
 
 /** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
 export const PING_INTERVAL_MS = 30_000;
-/** Size of what precedes each gRPC message: a byte of flags, and the message's length. */
-const PREFIX_BYTES = 5;
 
 export interface LocalTransportOptions extends Pick<Io, "onConnect" | "startTimer"> {
   /** Returns the headers with the API token. It is called for each connection. */
@@ -128,8 +126,9 @@ function grpcTimeout(ms: number): string {
 
 async function sendAll(exchange: Http2Exchange, { method, requests }: Call<DescMessage, DescMessage>) {
   for await (const request of requests) {
-    const bytes = toBinary(method.input, create(method.input, request));
-    if (!await exchange.send(encodeEnvelope(0, bytes))) return;
+    const parts = messageParts(method.input, create(method.input, request));
+    const length = parts.reduce((sum, part) => sum + part.length, 0);
+    if (!await exchange.send(envelopePrefix(0, length), ...parts)) return;
   }
   await exchange.endRequest();
 }

@@ -1,5 +1,7 @@
+import { Buffer } from "node:buffer";
 import http2 from "node:http2";
 import { Duplex } from "node:stream";
+import { SpentBuffers } from "./spent_buffers.ts";
 
 /** Deno's native handle of an HTTP/2 session; `node:http2` keeps it in a private property. */
 interface NativeSession {
@@ -14,6 +16,8 @@ interface NativeSession {
 }
 
 const NOTHING = new Uint8Array(0);
+/** Size at which no further frame is added to a write, in bytes. */
+const MAX_WRITE_BYTES = 512 << 10;
 
 /**
  * Patches the prototype of native HTTP/2 sessions to defer the calls that event listeners make while the
@@ -60,6 +64,32 @@ export function deferCalls(prototype: NativeSession): void {
 }
 
 /**
+ * Patches the prototype of native HTTP/2 sessions to move bulk data with less CPU time. It joins pending frames, because
+ * Deno 2.9 makes a system call for each frame of 16 KiB. And it frees the buffers that the data has passed through.
+ */
+export function speedUpTransfers(prototype: NativeSession): void {
+  const { receive, getOutgoingChunk } = prototype;
+  const spent = new SpentBuffers();
+  prototype.receive = function (data) {
+    spent.add(data.length);
+    receive.call(this, data);
+  };
+  prototype.getOutgoingChunk = function () {
+    const frames: Uint8Array[] = [];
+    let bytes = 0;
+    while (bytes < MAX_WRITE_BYTES) {
+      const frame = getOutgoingChunk.call(this);
+      if (frame.length === 0) break;
+      frames.push(frame);
+      bytes += frame.length;
+    }
+    const chunk = frames.length > 1 ? Buffer.concat(frames, bytes) : frames[0] ?? NOTHING;
+    spent.add(bytes);
+    return chunk;
+  };
+}
+
+/**
  * Creates an HTTP/2 session of "node:http2" that is not connected to anything, and returns its internal
  * native handle.
  */
@@ -76,6 +106,7 @@ function nativeSession(): NativeSession {
 
 const native = nativeSession();
 native.destroy();
+speedUpTransfers(Object.getPrototypeOf(native));
 deferCalls(Object.getPrototypeOf(native));
 
 /**

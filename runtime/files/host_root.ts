@@ -1,5 +1,6 @@
 import { isProcessOf } from "../container/processes.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
+import { inLargeChunks } from "../lib/chunks.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
@@ -204,7 +205,7 @@ class ConfinedProgram implements AsyncDisposable {
   }
 
   get output(): ReadableStream<Uint8Array<ArrayBuffer>> {
-    return this.#child.stdout;
+    return inLargeChunks(this.#child.stdout, { fills: true });
   }
 
   /** Writes the standard input, with backpressure. */

@@ -12,6 +12,7 @@ import { originalSpec } from "../container/task_namespace.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";
+import { TAR_RECORD_SIZE } from "../lib/chunks.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
@@ -88,7 +89,15 @@ export class ContainerFiles implements FileAccess {
         ? [`--transform=s,^\\.,${name.replace(/[\\&,]/g, "\\$&")},S`, "--add-file=."]
         : [`--add-file=${name}`];
       const excluded = parent === "/" && name === "." ? ["--anchored", ...KERNEL_FILES] : [];
-      const args = ["--create", "--file=-", "--sparse", "--numeric-owner", ...excluded, ...selected];
+      const args = [
+        "--create",
+        "--file=-",
+        TAR_RECORD_SIZE,
+        "--sparse",
+        "--numeric-owner",
+        ...excluded,
+        ...selected,
+      ];
       yield* root.pack(isFollowed ? path : parent, {
         args,
         name: isFollowed ? "." : name,
@@ -107,7 +116,7 @@ export class ContainerFiles implements FileAccess {
     using root = await this.#enter(id, path);
     using running = this.#whileRunning(id, signal);
     try {
-      const args = ["--extract", "--file=-", "--numeric-owner", "--same-owner"];
+      const args = ["--extract", "--file=-", TAR_RECORD_SIZE, "--numeric-owner", "--same-owner"];
       // If the container can write to a host directory, make tar drop the setuid, setgid and sticky bits.
       // `--no-same-permissions` with the umask 0 does that, and keeps all other bits.
       args.push(root.writesToNode ? "--no-same-permissions" : "--same-permissions");

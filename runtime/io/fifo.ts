@@ -1,9 +1,20 @@
 import net from "node:net";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
+import { sleep } from "../lib/async.ts";
+import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of pending bytes per writer. Beyond it, the sender waits. */
 export const MAX_PENDING_WRITE_BYTES = 4 << 20;
+
+/** Size of a chunk that indicates a transfer of bulk data, rather than an interactive program, in bytes. */
+const BULK_BYTES = 4 << 10;
+/** Capacity of a FIFO that transfers bulk data, in bytes. */
+const LARGE_PIPE_BYTES = 512 << 10;
+/** How long bulk data collects in a FIFO before the next read, in milliseconds. containerd's shim writes small chunks. */
+const COLLECT_MS = 1;
+/** Shared by all readers, which copy their data at once. */
+const READ_BUFFER = new Uint8Array(CHUNK_BYTES);
 
 /**
  * The reading end of a FIFO. Create it before the writer, because opening a FIFO for writing blocks until there is a reader. Start
@@ -12,6 +23,7 @@ export const MAX_PENDING_WRITE_BYTES = 4 << 20;
 export class FifoReader implements Disposable {
   readonly #fd: number;
   #socket: net.Socket | undefined;
+  #isLarge = false;
   #closed = false;
 
   constructor(path: string) {
@@ -21,16 +33,38 @@ export class FifoReader implements Disposable {
   /** Yields data with backpressure until the last writer closes the FIFO or this reader is disposed. */
   async *chunks(): AsyncGenerator<Uint8Array> {
     if (this.#closed) return;
-    const socket = this.#socket = new net.Socket({ fd: this.#fd, readable: true, writable: false });
+    let next = Promise.withResolvers<Uint8Array | undefined>();
+    const callback = (count: number) => {
+      next.resolve(READ_BUFFER.slice(0, count));
+      return false; // pauses the socket
+    };
+    const options = {
+      fd: this.#fd,
+      readable: true,
+      writable: false,
+      onread: { buffer: READ_BUFFER, callback },
+    };
+    const socket = this.#socket = new net.Socket(options);
+    socket.on("error", () => {}).on("close", () => next.resolve(undefined));
     try {
-      for await (const chunk of socket) yield chunk as Uint8Array;
-    } catch (error) {
-      if (!this.#closed) {
-        throw new RuntimeError("failed", "Cannot read output: the FIFO broke", { cause: error });
+      for (let chunk; (chunk = await next.promise); socket.resume()) {
+        next = Promise.withResolvers();
+        if (chunk.length >= BULK_BYTES) this.#enlarge();
+        yield chunk;
+        if (chunk.length >= BULK_BYTES && chunk.length < CHUNK_BYTES / 2) await sleep(COLLECT_MS);
+        if (socket.destroyed) break;
+      }
+      if (socket.errored && !this.#closed) {
+        throw new RuntimeError("failed", "Cannot read output: the FIFO broke", { cause: socket.errored });
       }
     } finally {
-      this.#closed = true;
+      this[Symbol.dispose]();
     }
+  }
+
+  #enlarge(): void {
+    if (!this.#isLarge && !this.#socket?.destroyed) enlargePipe(this.#fd);
+    this.#isLarge = true;
   }
 
   [Symbol.dispose](): void {
@@ -43,7 +77,9 @@ export class FifoReader implements Disposable {
 
 /** The writing end of a FIFO. */
 export class FifoWriter implements Disposable {
+  readonly #fd: number;
   readonly #socket: net.Socket;
+  #isLarge = false;
   #closed = false;
   #pendingBytes = 0;
 
@@ -52,7 +88,7 @@ export class FifoWriter implements Disposable {
    * With `reader: "absent"`, the FIFO needs no reader yet, and one may open it later.
    */
   constructor(path: string, options: { reader: "present" | "absent" }) {
-    const fd = openFifo(path, options.reader === "present" ? "write" : "both");
+    const fd = this.#fd = openFifo(path, options.reader === "present" ? "write" : "both");
     this.#socket = new net.Socket({ fd, readable: false, writable: true });
     this.#socket.on("error", () => this.#closed = true);
   }
@@ -68,6 +104,10 @@ export class FifoWriter implements Disposable {
         "exhausted",
         `Cannot write to stdin: more than ${MAX_PENDING_WRITE_BYTES} bytes are pending`,
       );
+    }
+    if (!this.#isLarge && data.length >= BULK_BYTES) {
+      this.#isLarge = true;
+      enlargePipe(this.#fd);
     }
     this.#pendingBytes += data.length;
     await new Promise((resolve) => this.#socket.write(data, resolve));
@@ -104,6 +144,8 @@ const O_NONBLOCK = 0o4000;
 const O_CLOEXEC = 0o2000000;
 const ACCESS = { read: 0o0, write: 0o1, both: 0o2 } as const;
 
+const F_SETPIPE_SZ = 1031;
+
 const ENXIO = 6;
 const ENFILE = 23;
 const EMFILE = 24;
@@ -126,6 +168,11 @@ export function openFifo(path: string, access: keyof typeof ACCESS): number {
   const fd = libc.open(cString(path), ACCESS[access] | O_NONBLOCK | O_CLOEXEC);
   if (fd < 0) throw systemError(`open FIFO "${path}"`);
   return fd;
+}
+
+/** Raises the capacity of a FIFO. If the kernel refuses, the transfer only takes more CPU time. */
+function enlargePipe(fd: number): void {
+  libc.fcntl(fd, F_SETPIPE_SZ, LARGE_PIPE_BYTES);
 }
 
 function systemError(action: string): RuntimeError {

@@ -108,10 +108,19 @@ function isValidSetting([id, value]: [id: number, value: number]): boolean {
 
 export function encodeFrame({ type, flags, stream, payload }: Frame): Uint8Array {
   const bytes = new Uint8Array(HEADER_BYTES + payload.length);
-  bytes.set([payload.length >> 16, payload.length >> 8, payload.length, type, flags]);
-  writeUint32(bytes, 5, stream);
   bytes.set(payload, HEADER_BYTES);
-  return bytes;
+  return putFrameHeader(bytes, { type, flags, stream });
+}
+
+/** Writes the header of a frame into its first {@linkcode HEADER_BYTES}, which the payload follows. Returns the frame. */
+export function putFrameHeader(
+  frame: Uint8Array,
+  { type, flags, stream }: Omit<Frame, "payload">,
+): Uint8Array {
+  const payloadBytes = frame.length - HEADER_BYTES;
+  frame.set([payloadBytes >> 16, payloadBytes >> 8, payloadBytes, type, flags]);
+  writeUint32(frame, 5, stream);
+  return frame;
 }
 
 /** Encodes a header block as one HEADERS frame and the CONTINUATION frames that it needs. */

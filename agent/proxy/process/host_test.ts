@@ -97,11 +97,12 @@ Deno.test("the next agent gets the log up to a limit, and a warning about the re
   assert.match(state.logged.join(), /^the proxy has dropped [^,]*,kept$/);
 });
 
-Deno.test("the proxy has the agent's flags of Deno, except those that slow hot code", () => {
+Deno.test("the proxy has the agent's flags of Deno, except for its tuning of V8", () => {
   const flags = Deno.readTextFileSync(new URL("../../../tools/deno-flags", import.meta.url));
   assert.deepEqual(
     DENO_FLAGS,
     flags.replaceAll(/,--(invocation-count|max-semi-space|heap-growing|memory-reducer)-[\w-]+=\d+/g, "")
+      .replace(",--expose-gc", "")
       .match(/^--.*/gm),
   );
 });

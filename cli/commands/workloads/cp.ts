@@ -1,4 +1,5 @@
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import { CHUNK_BYTES } from "../../../runtime/lib/chunks.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { expandNames } from "../../client/names.ts";
@@ -13,9 +14,6 @@ import { writeArchive } from "../../output/archive.ts";
 import { printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
-
-/** Maximum size of an archive chunk in an upload, in bytes. */
-const MESSAGE_BYTES = 128 << 10;
 
 export interface CopyOptions extends ClientOptions {
   /** Whether to keep the owners and permissions of files. */
@@ -139,8 +137,8 @@ async function upload(
 export async function* messages(start: CopyEndpoint, archive: AsyncIterable<Uint8Array<ArrayBuffer>>) {
   yield { request: { case: "start" as const, value: start } };
   for await (const data of archive) {
-    for (let at = 0; at < data.length; at += MESSAGE_BYTES) {
-      yield { request: { case: "data" as const, value: data.subarray(at, at + MESSAGE_BYTES) } };
+    for (let at = 0; at < data.length; at += CHUNK_BYTES) {
+      yield { request: { case: "data" as const, value: data.subarray(at, at + CHUNK_BYTES) } };
     }
   }
 }

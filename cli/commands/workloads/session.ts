@@ -46,7 +46,8 @@ export interface SessionOptions {
  */
 export async function runSession(options: SessionOptions): Promise<SessionEnd> {
   const { io } = options;
-  const input = new InputQueue<SessionInput>();
+  const raw = options.tty && options.stdin && io.stdinIsTerminal;
+  const input = new InputQueue<SessionInput>(raw ? MAX_QUEUED_INPUTS : MAX_QUEUED_CHUNKS);
   const ended = new AbortController();
   const undo: (() => void)[] = [];
   let end: SessionEnd | undefined;
@@ -62,7 +63,6 @@ export async function runSession(options: SessionOptions): Promise<SessionEnd> {
     await input.push({ case: "detach", value: true });
     input.close();
   };
-  const raw = options.tty && options.stdin && io.stdinIsTerminal;
   try {
     if (raw) {
       io.setRaw(true);
@@ -139,8 +139,10 @@ async function pumpStdin(
   }
 }
 
-/** Maximum number of queued messages. At the limit, producers wait. */
+/** Maximum number of queued messages of a terminal, whose detach keys must be read even if the process reads nothing. */
 export const MAX_QUEUED_INPUTS = 64;
+/** Maximum number of queued messages of a file or pipe. While the queue is full, a pipe collects larger chunks. */
+const MAX_QUEUED_CHUNKS = 2;
 
 /** Bounded queue for the client's messages in an exec or attach session. Supports several producers and one consumer. */
 export class InputQueue<T> implements AsyncIterable<T> {
@@ -152,9 +154,11 @@ export class InputQueue<T> implements AsyncIterable<T> {
   #wakeReader: () => void = () => {};
   #wakeWriters: (() => void)[] = [];
 
+  constructor(private readonly maxItems = MAX_QUEUED_INPUTS) {}
+
   /** Appends an item. Waits while the queue is full. Returns false if the queue is closed. */
   async push(item: T): Promise<boolean> {
-    while (!this.#closed && this.#items.length >= MAX_QUEUED_INPUTS) {
+    while (!this.#closed && this.#items.length >= this.maxItems) {
       await new Promise<void>((resolve) => this.#wakeWriters.push(resolve));
     }
     if (this.#closed) return false;
@@ -251,6 +255,8 @@ export class DetachScanner {
 
   /** Returns the bytes to forward, and whether the detach sequence is complete. Drops the bytes after the sequence. */
   scan(data: Uint8Array): { pass: Uint8Array<ArrayBuffer>; detached: boolean } {
+    const canMatch = this.#matched > 0 || (this.keys.length > 0 && data.includes(this.keys[0]));
+    if (!canMatch) return { pass: data as Uint8Array<ArrayBuffer>, detached: false };
     const pass: number[] = [];
     for (const byte of data) {
       while (this.#matched > 0 && byte !== this.keys[this.#matched]) {
@@ -262,7 +268,7 @@ export class DetachScanner {
       }
       if (byte === this.keys[this.#matched]) this.#matched += 1;
       else pass.push(byte);
-      if (this.keys.length > 0 && this.#matched === this.keys.length) {
+      if (this.#matched === this.keys.length) {
         return { pass: Uint8Array.from(pass), detached: true };
       }
     }
