@@ -3,15 +3,13 @@
  * be free of symbolic links. Links inside a directory are preserved, as in a bind mount.
  */
 
-import type { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { basename } from "node:path";
 import { buffer } from "node:stream/consumers";
-import { pipeline } from "node:stream/promises";
-// @ts-types="@types/tar-stream"
-import type { Headers, Pack } from "tar-stream";
 import type { ContentFile } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_CONTENT_BYTES } from "../core/limits.ts";
+import { type FileStatus, readSmallFile } from "../../../../runtime/files/small_files.ts";
+import { tarOf } from "../../../../runtime/files/tar_writer.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
 
 /** Block size of tar archives, in bytes. */
@@ -31,9 +29,9 @@ export interface Entry {
   /** The entry's relative path in an archive. */
   name: string;
   path: string;
-  stat: Deno.FileInfo;
+  stat: FileStatus;
   linkname?: string;
-  /** The content of a small file, if it was requested. */
+  /** The content of a small file, if it was requested and could be read at once. */
   data?: Uint8Array;
 }
 
@@ -132,46 +130,6 @@ export function accessOf({ uid, gid, mode }: Pick<Deno.FileInfo, "uid" | "gid" |
   return { uid: uid ?? 0, gid: gid ?? 0, mode: permissions };
 }
 
-/** An entry of a tar archive. A regular file has `size` and `data`. */
-interface TarEntry extends Partial<FileAccess> {
-  name: string;
-  type?: "directory" | "symlink";
-  linkname?: string;
-  mtime?: Date;
-  size?: number;
-  data?: Uint8Array | AsyncIterable<Uint8Array>;
-}
-
-/** Yields a tar archive. Reads the entries only as fast as the archive is consumed. */
-export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8Array> {
-  // @ts-types="@types/tar-stream"
-  const { pack } = await import("tar-stream"); // imported on demand, because few applications send directories
-  const archive = pack();
-  const write = async () => {
-    for (const { name, type, linkname, uid, gid, mode, size, mtime = new Date(0), data } of entries) {
-      const header = { name, type, linkname, uid, gid, mode, size, mtime };
-      if (data === undefined) archive.entry(header);
-      else if (data instanceof Uint8Array) await addWhole(archive, { header, data });
-      else await pipeline(data, archive.entry(header));
-    }
-    archive.finalize();
-  };
-  const writing = write().catch((error) => archive.destroy(error));
-  try {
-    yield* archive as unknown as AsyncIterable<Uint8Array>;
-  } finally {
-    archive.destroy();
-    await writing;
-  }
-}
-
-/** Adds a file to an archive. Resolves when the archive has room for more. */
-function addWhole(archive: Pack, { header, data }: { header: Headers; data: Uint8Array }): Promise<void> {
-  return new Promise((resolve, reject) => {
-    archive.entry(header, data as Buffer, (error) => error ? reject(error) : resolve()).on("error", reject);
-  });
-}
-
 function* walk(entry: Entry, options: { hasData: boolean }): Generator<Entry> {
   const { isFile, isDirectory, isSymlink } = entry.stat;
   if (isFile || isDirectory || isSymlink) yield entry;
@@ -182,19 +140,12 @@ function* walk(entry: Entry, options: { hasData: boolean }): Generator<Entry> {
   for (const child of directory.entries()) {
     const name = namePrefix + child.name;
     const path = pathPrefix + child.name;
-    if (child.isFile && options.hasData) yield fileEntry({ name, path });
+    const small = child.isFile && options.hasData && directory.descriptor !== undefined
+      ? readSmallFile(directory.descriptor, { name: child.name, maxBytes: WHOLE_FILE_BYTES })
+      : undefined;
+    if (small !== undefined) yield { name, path, stat: small.stat, data: small.data };
     else yield* walk({ name, path, ...directory.examine(child.name) }, options);
   }
-}
-
-/** Returns the entry of a regular file, with its content if the file is small. */
-function fileEntry({ name, path }: Pick<Entry, "name" | "path">): Entry {
-  using file = openFile(path);
-  const { stat } = file;
-  if (stat.size > WHOLE_FILE_BYTES) return { name, path, stat };
-  const data = file.read(2 * WHOLE_FILE_BYTES);
-  if (data.length !== stat.size) throw new Error(`${path} is being written; run the command again`);
-  return { name, path, stat, data };
 }
 
 /** Returns the metadata of a path, or undefined if it does not exist. */
@@ -217,7 +168,8 @@ function openFile(realPath: string): OpenedPath {
 
 async function* chunksOf(path: string): AsyncGenerator<Uint8Array> {
   using file = openFile(path);
-  yield* file.stream();
+  if (file.stat.size > WHOLE_FILE_BYTES) yield* file.stream();
+  else yield file.read(2 * WHOLE_FILE_BYTES); // the file may be growing
 }
 
 function isData({ name, stat }: Entry): boolean {

@@ -6,10 +6,11 @@
 import { createHash } from "node:crypto";
 import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { tarOf } from "../../../../runtime/files/tar_writer.ts";
 import { nextTurn } from "../../../../runtime/lib/async.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";
-import { archiveOf, entriesAt, tarOf } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
+import { archiveOf, entriesAt } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";
 /** Amount of data after which signals and connections get a turn, in bytes. Small files are read synchronously. */

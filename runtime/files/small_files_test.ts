@@ -1,0 +1,18 @@
+import assert from "node:assert/strict";
+import { openRoot } from "./foreign_trees.ts";
+import { readSmallFile } from "./small_files.ts";
+
+Deno.test("only a small regular file is read, and its status is the one that Deno reports", () => {
+  using stack = new DisposableStack();
+  const dir = stack.adopt(Deno.makeTempDirSync(), (each) => Deno.removeSync(each, { recursive: true }));
+  Deno.writeTextFileSync(`${dir}/small`, "abc", { mode: 0o640 });
+  Deno.writeTextFileSync(`${dir}/large`, "abcd");
+  Deno.symlinkSync("small", `${dir}/link`);
+  Deno.mkdirSync(`${dir}/directory`);
+  using directory = openRoot(dir);
+  const read = (name: string) => readSmallFile(directory, { name, maxBytes: 3 });
+  const { stat, data } = read("small")!;
+  assert.equal(new TextDecoder().decode(data), "abc");
+  assert.partialDeepStrictEqual(Deno.statSync(`${dir}/small`), stat);
+  for (const name of ["large", "link", "directory", "missing"]) assert.equal(read(name), undefined, name);
+});
