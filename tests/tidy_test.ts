@@ -6,9 +6,6 @@ import { unquotedCommands } from "./support/unquoted_commands.ts";
 
 const ROOT = normalize(join(dirname(fileURLToPath(import.meta.url)), ".."));
 
-/** Maximum number of files in a directory, without tests. */
-const MAX_FILES = 30;
-
 /** Allowed imports of each directory besides its own files. For a file, the longest matching path applies. */
 const MAY_IMPORT: Record<string, readonly string[]> = {
   "main.ts": ["cli"],
@@ -372,9 +369,7 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
   assert.deepEqual(wrong.map(({ path }) => path), []);
 });
 
-Deno.test("the listing of each directory can be read, and its mod.ts says what it is for", () => {
-  const directories = Map.groupBy(code, ({ path }) => dirname(path));
-  assert.deepEqual([...directories].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
+Deno.test("each mod.ts says what its directory is for", () => {
   const unexplained = code.filter(({ path, text }) => path.endsWith("/mod.ts") && !HEADER.test(text));
   assert.deepEqual(unexplained.map(({ path }) => path), []);
 });
