@@ -88,7 +88,10 @@ const CALLS: Row[] = [
     name: "stats-json",
     run: "api StatsService/Read",
     check: ALL_CONTAINERS,
-    beside: docker({ run: 'socket "/containers/$SET-s[1-$N]-$SET-1/stats?stream=0&one-shot=1"' }),
+    beside: docker({
+      run: 'socket "/containers/$SET-s[1-$N]-$SET-1/stats?stream=0&one-shot=1"',
+      check: `has_many "$N" '"read":"[^"]+'`,
+    }),
   },
   { name: "metrics", run: "http /metrics", check: ALL_SERVICES, beside: CHEAPEST_CALL },
   { name: "openapi", run: "http /openapi.json", check: "has AppService/Deploy", beside: CHEAPEST_CALL },
