@@ -3,6 +3,7 @@ import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
+import type { VolumeFilter } from "../../runtime/volumes/mod.ts";
 import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { type LimitUse, MAX_GRACE_MS } from "../spec/limits.ts";
@@ -294,9 +295,9 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** Returns this node's volumes, each with the workload that uses it. */
-  async volumes(): Promise<NodeVolume[]> {
-    const volumes = await this.#context.options.volumes.list();
+  /** Returns this node's volumes, or the wanted ones, each with the workload that uses it. */
+  async volumes(isWanted?: VolumeFilter): Promise<NodeVolume[]> {
+    const volumes = await this.#context.options.volumes.list(isWanted);
     return volumes.map((volume) => {
       const usedBy = this.#volumeOwner(volume.name);
       // To say who uses the volume, prefer the names of the replicas that mount it now. The volume's own

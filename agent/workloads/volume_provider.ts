@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
-import type { StoredVolume } from "../../runtime/volumes/mod.ts";
+import type { StoredVolume, VolumeFilter } from "../../runtime/volumes/mod.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import type { JobSpec } from "../spec/mod.ts";
 
@@ -60,7 +60,7 @@ export interface VolumeProvider {
   ): string | undefined;
   /** Returns the names of a workload's volumes, including those that its image declares. */
   of(workload: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]>;
-  list(): Promise<ListedVolume[]>;
+  list(isWanted?: VolumeFilter): Promise<ListedVolume[]>;
   /** Deletes a volume and its data. It must not be mounted. */
   remove(name: string): Promise<void>;
   readonly handover: VolumeHandover;

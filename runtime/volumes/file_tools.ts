@@ -1,6 +1,6 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { type DiskAmount, sumOf } from "../disk_level.ts";
+import type { DiskAmount } from "../disk_level.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
@@ -23,7 +23,18 @@ const SPARSE_RATIO = 1.1;
  * except in a disk image.
  */
 export async function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
-  return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
+  return (await volumeSizes([path], signal)).get(path)!;
+}
+
+/** Returns {@linkcode volumeSize} for each of several directories that share no files. One process measures them all. */
+export async function volumeSizes(
+  paths: readonly string[],
+  signal?: AbortSignal,
+): Promise<Map<string, number>> {
+  const images = await Promise.all(paths.map(imageUsage));
+  const plain = paths.filter((_, index) => images[index] === undefined);
+  const { byPath } = await du(plain, { unit: "--block-size=1", signal });
+  return new Map(paths.map((path, index) => [path, images[index]?.bytes ?? byPath.get(path) ?? 0]));
 }
 
 /** Reports whether a directory's files are much longer than their disk usage `sizeBytes`, as sparse files are. Visits each file. */
@@ -31,7 +42,7 @@ export async function hasLargeHoles(
   path: string,
   { sizeBytes, signal }: { sizeBytes: number; signal?: AbortSignal },
 ): Promise<boolean> {
-  return await du([path], { unit: "--bytes", signal }) > SPARSE_RATIO * sizeBytes;
+  return (await du([path], { unit: "--bytes", signal })).total > SPARSE_RATIO * sizeBytes;
 }
 
 /**
@@ -53,30 +64,33 @@ export async function imageUsage(path: string): Promise<DiskAmount | undefined> 
  * not exist counts as empty.
  */
 export async function treeUsage(paths: readonly string[], signal?: AbortSignal): Promise<DiskAmount> {
-  if (paths.length === 0) return sumOf();
   const [bytes, inodes] = await allDone([
     du(paths, { unit: "--block-size=1", signal }),
     du(paths, { unit: "--inodes", signal }),
   ]);
-  return { bytes, inodes };
+  return { bytes: bytes.total, inodes: inodes.total };
 }
 
+/** Runs `du`. `byPath` lacks the paths that do not exist. */
 async function du(
   paths: readonly string[],
   options: { unit: string; signal?: AbortSignal },
-): Promise<number> {
+): Promise<{ total: number; byPath: Map<string, number> }> {
+  if (paths.length === 0) return { total: 0, byPath: new Map() };
   // Discard stderr. `du` reports each file that disappears during the scan, which can exceed the output limit
   // of `runCommand`, and still prints the sum.
-  const script = 'exec du --summarize --total --one-file-system "$@" 2>/dev/null';
-  const args = ["-c", script, "sh", options.unit, "--", ...paths];
+  const script = 'exec du --summarize --total --one-file-system --null --files0-from=- "$0" 2>/dev/null';
   const { code, stdout } = await runCommand({
     program: "sh",
-    args,
+    args: ["-c", script, options.unit],
+    stdin: paths.join("\0"),
     timeoutMs: Infinity,
     signal: options.signal,
   });
-  const total = /^([0-9]+)\ttotal\n$/m.exec(stdout)?.[1];
-  if (total !== undefined) return Number(total);
+  const records = stdout.matchAll(/([0-9]+)\t([^\0]*)\0/g);
+  const sizes = Array.from(records, ([, size, path]) => [path, Number(size)] as const);
+  const last = sizes.pop();
+  if (last?.[0] === "total") return { total: last[1], byPath: new Map(sizes) };
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exited with code ${code}`);
 }
 

@@ -37,6 +37,9 @@ const REMOVED = ".removed-";
 /** A flag of a volume copy. Each flag is stored as an empty file, so that it can be set on a full disk. */
 export type VolumeMark = "released" | "leased" | "mirrored" | "single";
 
+/** Selects volumes by their names. */
+export type VolumeFilter = (name: string) => boolean;
+
 /** Identity of a node's copy of a volume. */
 export interface VolumeCopy {
   /** Id of this node's copy of the volume. */
@@ -103,9 +106,9 @@ export class VolumeStore {
     throw new RuntimeError("invalid", `Cannot use volume "${name.slice(0, 64)}": ${VOLUME_NAME_RULE}`);
   }
 
-  /** Returns all volumes, ordered by name. */
-  async list(): Promise<StoredVolume[]> {
-    const names = (await directories(this.dir)).filter(isVolumeName).sort();
+  /** Returns all volumes, or reads only the wanted ones. They are ordered by name. */
+  async list(isWanted: VolumeFilter = () => true): Promise<StoredVolume[]> {
+    const names = (await directories(this.dir)).filter((name) => isWanted(name) && isVolumeName(name)).sort();
     return await Promise.all(names.map((name) => this.read(name)));
   }
 

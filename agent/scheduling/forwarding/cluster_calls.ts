@@ -243,8 +243,8 @@ export class LocalCalls {
     await stopped;
     const volumes = await manager.volumesOf(workload);
     const { node } = this;
-    for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {
-      if (!volumes.includes(name)) continue;
+    const listed = volumes.length > 0 ? await manager.volumes((name) => volumes.includes(name)) : [];
+    for (const { name, usedBy } of listed) {
       const isAnonymous = workloadOfVolume(name) === id;
       const isDue = isAnonymous && (options.removeVolumes === true || record.request.ttlSeconds > 0);
       const deleted = isDue && usedBy === undefined;

@@ -173,9 +173,7 @@ async function movedVolumes(
   const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
   const { replica } = members[0].spec;
   const group = replica && apps.groupOf(replica);
-  const others = group === undefined
-    ? []
-    : (await manager.volumes()).filter(({ name }) => isOfGroup(name, group));
+  const others = group === undefined ? [] : await manager.volumes((name) => isOfGroup(name, group));
   return [...new Set([...mounted.flat(), ...others.map(({ name }) => name)])];
 }
 
@@ -187,7 +185,7 @@ function groupChanged(id: string, reason: string): RuntimeError {
  * Looks up volumes of this node by name. A mirrored volume gets no `path`, because its files are not copied.
  */
 async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonly string[]) {
-  const all = await manager.volumes();
+  const all = await manager.volumes((name) => names.includes(name));
   return await Promise.all(names.map(async (name) => {
     const { path, workload = "", target = "", isMirrored } = all.find((volume) => volume.name === name) ?? {};
     if (isMirrored) return { name, path: undefined, workload, target };

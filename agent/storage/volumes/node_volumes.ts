@@ -15,7 +15,7 @@ import {
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { IncomingVolumes } from "../../../runtime/volumes/incoming_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
-import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { StoredVolume, VolumeCopy, VolumeFilter, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import type { JobSpec } from "../../spec/mod.ts";
@@ -380,16 +380,18 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
-  async list(): Promise<ListedVolume[]> {
+  async list(isWanted: VolumeFilter = () => true): Promise<ListedVolume[]> {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
     const primaries = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
-    const stored = await store.list();
+    const stored = await store.list(isWanted);
     const own = stored.filter((volume) =>
       volume.takenFrom === undefined && !["pending", "outdated"].includes(copies.stateOf(volume) ?? "")
     );
     const names = new Set(stored.map(({ name }) => name));
-    const lost = primaries.filter((primary) => primary.nodeId === nodeId && !names.has(primary.name));
+    const lost = primaries.filter((primary) =>
+      primary.nodeId === nodeId && isWanted(primary.name) && !names.has(primary.name)
+    );
     return [
       ...own.map((volume) => this.#listed(volume)),
       ...lost.map(({ id, name, createdAtMs }) => {
@@ -582,8 +584,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /** Returns the names of a workload's volumes, including those that its image declares. */
   async of({ id, mounts }: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]> {
-    const stored = await this.#options.store.list();
-    const anonymous = stored.filter(({ name }) => isAnonymous(name) && name.startsWith(id));
+    const anonymous = await this.#options.store.list((name) => isAnonymous(name) && name.startsWith(id));
     return [...new Set([...volumeNames(mounts), ...anonymous.map(({ name }) => name)])];
   }
 

@@ -36,7 +36,7 @@ export class VolumeExports {
   ): AsyncGenerator<Uint8Array> {
     using stack = new DisposableStack();
     try {
-      const volume = (await this.#options.manager.volumes()).find((each) => each.name === name);
+      const [volume] = await this.#options.manager.volumes((each) => each === name);
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
       stack.adopt(this.#running.add(name), (running) => running.delete(name));

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { VolumeFilter } from "../../../runtime/volumes/mod.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
 import { VolumeOperations } from "./operations.ts";
@@ -27,8 +28,10 @@ Deno.test("a volume in use is exported from a snapshot", async (t) => {
   };
   const exports = new VolumeExports(fake<VolumeExportsOptions>({
     manager: {
-      volumes: () =>
-        Promise.resolve(["image", "folder"].map((name) => ({ name, path: "/live", usedBy: "db" }))),
+      volumes: (isWanted: VolumeFilter) =>
+        Promise.resolve(
+          ["image", "folder"].filter(isWanted).map((name) => ({ name, path: "/live", usedBy: "db" })),
+        ),
       usersOf: () => [],
       whilePaused: (ids: unknown, work: unknown) =>
         step(`pause ${ids}`).then(() => (work as PauseWork)(signal)).then(() => step("resume")),

@@ -17,8 +17,9 @@ import {
 import type { FolderVolume } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
-import { unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { unpackFiles, volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { isAnonymous, isOfSlot, workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
+import type { VolumeFilter } from "../../../runtime/volumes/mod.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -58,7 +59,7 @@ const OPERATIONS_MS = 2_000;
  * `WorkloadManager`.
  */
 export interface UsedVolumes {
-  volumes(): Promise<(ListedVolume & { usedBy?: string })[]>;
+  volumes(isWanted?: VolumeFilter): Promise<(ListedVolume & { usedBy?: string })[]>;
   /** Removes a volume. Throws `precondition` if a workload uses it. */
   removeVolume(name: string): Promise<void>;
 }
@@ -88,7 +89,7 @@ export interface LocalVolumesOptions {
 export function localVolumes(options: LocalVolumesOptions): Volumes {
   const { nodeId, nodeName, manager, volumeRecords } = options;
   const find = async (name: string) => {
-    const volume = (await manager.volumes()).find((each) => each.name === name);
+    const [volume] = await manager.volumes((each) => each === name);
     if (volume === undefined) throw notFound(name);
     return volume;
   };
@@ -105,7 +106,8 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     ...localArchives(options),
     listOperations: async () => ({ operations: await running() }),
     async list({ name, sizes }, { signal }) {
-      const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
+      const wanted = await manager.volumes((each) => name === "" || each === name);
+      const sizeOf = await volumeSizes(sizes ? wanted.flatMap(({ path }) => path ?? []) : [], signal);
       const volumes: Volume[] = [];
       const nodes = options.core.nodes();
       for (const { createdAtMs, path, usedBy, mirror, ...volume } of wanted) {
@@ -120,7 +122,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           path,
           ...(path === undefined && { problem: mirror?.problem ?? "its data is missing" }),
           ...mirrorFields(volumeRecords.get(volume.id), { nodes, status: mirror }),
-          ...(sizes && path !== undefined && { sizeBytes: BigInt(await volumeSize(path, signal)) }),
+          ...(sizes && path !== undefined && { sizeBytes: BigInt(sizeOf.get(path)!) }),
         }));
       }
       const closedMirrors = await options.volumes.copies.mirrors?.closedMirrors();

@@ -126,7 +126,7 @@ Deno.test("the volume of a managed directory stays if its home ends during the r
     core,
     volumes,
     volumeRecords: records,
-    manager: { volumes: () => volumes.list(), removeVolume: (name: string) => volumes.remove(name) },
+    manager: { volumes: volumes.list.bind(volumes), removeVolume: (name: string) => volumes.remove(name) },
   } as unknown as LocalVolumesOptions);
   // The called node still knows a home node, which the volume's primary no longer does.
   let directories = [{ volume: name, path: "/srv/shop/data" }];

@@ -125,7 +125,7 @@ export async function inspectOwnFile(
   if (isOfManagedDirectory(volume)) {
     throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
   }
-  const root = (await manager.volumes()).find(({ name }) => name === volume)?.path;
+  const root = (await manager.volumes((name) => name === volume)).at(0)?.path;
   if (root === undefined) throw notFound(volume);
   return await inspectSeededFile(root, path);
 }
