@@ -1,11 +1,11 @@
 import { control, type Subject } from "../row.ts";
-import { CHEAPEST_CALL } from "./controls.ts";
 
 const RESTIC = "restic --quiet --no-cache --password-file sum --repo repository";
 const RESTORE = control("restic", {
   run: `${RESTIC} restore latest --target "$ID"`,
   check: 'diff --recursive data "$ID"/data',
 });
+const SNAPSHOTS = control("restic", { run: `${RESTIC} snapshots`, check: "has data" });
 const LIST = control("restic", { run: `${RESTIC} ls latest`, check: `has_many "$N" '/data/.*/..$'` });
 
 /** Offsite backups of one volume in a directory, beside plain restic. Backups of many volumes have a benchmark of their own. */
@@ -37,13 +37,13 @@ export const BACKUPS: Subject = {
         check: `${RESTIC} ls latest >"$OUT"; has "$ID"`,
       }),
     },
-    { name: "backup-list", run: "cli backup list", check: "has data", beside: LIST },
+    { name: "backup-list", run: "cli backup list", check: "has data", beside: SNAPSHOTS },
     {
       name: "backup-list-json",
       via: "JSON",
       run: `api AppService/ListBackups '{"application": "'$SET'", "offsite": true}'`,
       check: "has atMs",
-      beside: CHEAPEST_CALL,
+      beside: SNAPSHOTS,
     },
     { name: "backup-files", run: "cli backup list box:/data/1", check: `has_many 100 ' ..$'`, beside: LIST },
     {
