@@ -1,7 +1,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import { parseServiceName, replicaName } from "../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { AppService, type AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { workloadsJson } from "../output/json.ts";
 import { isWorkloadId } from "../parse/values.ts";
 import { type Api, apiError } from "./mod.ts";
@@ -26,6 +26,8 @@ export async function findApplication(
   signal?: AbortSignal,
 ): Promise<AppState | undefined> {
   if (isWorkloadId(name)) return undefined;
+  // Import the service only now, because decoding its definition takes longer than the call.
+  const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
   try {
     const { applications } = await api.client(AppService).list({ application: name }, { signal });
     return applications[0];
