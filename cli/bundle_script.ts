@@ -5,6 +5,7 @@
  */
 
 import { runCompiled } from "../runtime/deno/compiled_program.ts";
+import { checkCode } from "./exit.ts";
 
 const [word = ""] = Deno.args;
 // `cluster` is an alias of `agent`.
@@ -15,9 +16,11 @@ const command = isAgent ? "agent" : /^[a-z][a-z-]{0,31}$/.test(word) ? word : "h
 export async function main(): Promise<number> {
   const { exports, storeCode } = loadScript();
   const code = await exports.main({ onReady: storeCode });
+  // `check` reports warnings and failures of the cluster with 1 and 2.
+  const hasSucceeded = code === 0 || (word === "check" && code !== checkCode.unknown);
   // Ignore errors from caching: the command has succeeded even if the disk is full, or if `uninstall` has
   // removed this directory.
-  if (!isAgent && code === 0) await storeCode?.().catch(() => {});
+  if (!isAgent && hasSucceeded) await storeCode?.().catch(() => {});
   return code;
 }
 
