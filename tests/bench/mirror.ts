@@ -5,18 +5,23 @@ import { writeAll } from "../../runtime/lib/streams.ts";
 import { RATE_MEMORY_MS } from "../../runtime/mirror/path/write_rate.ts";
 import { MixedBuilds } from "../faults/mixed_builds.ts";
 import { COMMITS } from "../support/commits.ts";
+import type { TestImage } from "../support/images.ts";
 import { postgresImage } from "../support/postgres.ts";
 import { machineFacts } from "./support/agent.ts";
 import { MeasuredStorage, type PlaceKind } from "./support/mirror_place.ts";
+import { MeasuredProject } from "./support/mirror_project.ts";
 import { median } from "./support/stats.ts";
 
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 3);
-const [WRITE_MIB, LARGE_MIB, READ_MIB, IMPORT_MIB] = [64, 512, 256, 200];
+const [WRITE_MIB, LARGE_MIB, READ_MIB, IMPORT_MIB, PROJECT_MIB] = [64, 512, 256, 200, 256];
 const [PAGES, PAGE_BYTES] = [128, 8_192];
 /** Pause between the commits during an import, milliseconds. */
 const PAUSE_MS = 50;
 /** Duration of a run of pgbench. It spans two pauses of a volume's flusher. */
 const PGBENCH_SECONDS = 5;
+
+/** What a measurement needs of the place where a database has its files. */
+type Place = Pick<MeasuredStorage, "files">;
 
 const COLUMNS: Record<PlaceKind, string> = {
   directory: "directory",
@@ -53,6 +58,16 @@ const RATES = {
   read: { title: "sequential reads from the disk, MiB/s", measure: sequentialReads },
 };
 
+/** What the row `project` compares with a database on a named volume: `bound` is in `./db`, and `web` in `./uploads`. */
+const PROJECT_RATES = [
+  { ...RATES.pg1, services: ["named", "bound"] },
+  {
+    title: `a sequential write of ${PROJECT_MIB} MiB, MiB/s`,
+    measure: sequentialWrites(PROJECT_MIB),
+    services: ["named", "bound", "web"],
+  },
+] as const;
+
 /** Scripts that send about {@linkcode IMPORT_MIB} to a mirror. PostgreSQL writes its rows twice. */
 const IMPORTS = {
   import: {
@@ -70,10 +85,11 @@ const IMPORTS = {
 /**
  * Measures PostgreSQL and files through real agents, in turns: in a directory, with a synchronous standby, and on mirrored volumes.
  * If $HYPERCORE_BEFORE is the directory of an earlier build's bundle, that build takes turns too, on each selected path.
- * $HYPERCORE_ROWS, $HYPERCORE_COLUMNS and $HYPERCORE_DELAYS select a part, as lists with commas. Returns Markdown.
+ * $HYPERCORE_ROWS, $HYPERCORE_COLUMNS and $HYPERCORE_DELAYS select a part, as lists with commas. The row `project` has a cluster
+ * and a table of its own. Returns Markdown.
  */
 export async function mirrorBench(): Promise<string> {
-  const rows = selected("HYPERCORE_ROWS", [...Object.keys(RATES), ...Object.keys(IMPORTS)]);
+  const rows = selected("HYPERCORE_ROWS", [...Object.keys(RATES), ...Object.keys(IMPORTS), "project"]);
   const before = Deno.env.get("HYPERCORE_BEFORE");
   const kinds = selected(
     "HYPERCORE_COLUMNS",
@@ -86,14 +102,60 @@ export async function mirrorBench(): Promise<string> {
   await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false] });
   await using stack = new AsyncDisposableStack();
   const image = await postgresImage(["pg_basebackup"]), places: MeasuredStorage[] = [];
-  for (const kind of kinds) {
+  const projects = [];
+  for (const path of rows.includes("project") ? kinds : []) {
+    if (path !== "two-trip" && path !== "one-trip") continue;
+    projects.push(...await projectLines(path, { bundle: builds.bundleOf(0), image, delays }));
+  }
+  for (const kind of rows.some((row) => row !== "project") ? kinds : []) {
     const bundle = kind.endsWith("-before") ? before! : builds.bundleOf(0);
     places.push(stack.use(await MeasuredStorage.start(kind, { bundle, image })));
   }
   const rates = await rateTable(places, { rows, delays }), facts = machineFacts();
   const imports = await importTable(places.filter(({ kind }) => kind !== "directory"), rows);
-  return [`${facts}; medians of ${ROUNDS} in turns, and of their ratios`, rates, imports].filter(Boolean)
+  const project = table([
+    "in a mirrored project",
+    "path",
+    "round trip, ms",
+    "named volume",
+    "`./db`",
+    "÷ named",
+    "`./uploads`",
+    "÷ named",
+  ], projects);
+  return [`${facts}; medians of ${ROUNDS} in turns, and of their ratios`, rates, imports, project].filter(
+    Boolean,
+  )
     .join("\n\n");
+}
+
+/** Measures a database's directory and a journaled directory of a project, in turns with a named volume. */
+async function projectLines(
+  path: "two-trip" | "one-trip",
+  { delays, ...options }: { bundle: string; image: TestImage; delays: number[] },
+): Promise<string[]> {
+  await using project = await MeasuredProject.start(path, options);
+  const lines = [];
+  for (const ms of delays) {
+    await project.delay(ms);
+    for (const { title, measure, services } of PROJECT_RATES) {
+      const backEnds = project.backEnds();
+      const results = services.map((): number[] => []);
+      for (let round = 0; round < ROUNDS; round++) {
+        for (const [index, service] of services.entries()) {
+          results[index].push(await measure({ files: await project.filesOf(service) }));
+        }
+      }
+      const [named, ...others] = results;
+      const cells = others.flatMap((own) => [
+        median(own).toFixed(0),
+        median(own.map((rate, round) => rate / named[round])).toFixed(2),
+      ]);
+      const note = project.backEnds() === backEnds ? "" : " (mirror dropped)";
+      lines.push(reported([title + note, path, String(ms), median(named).toFixed(0), ...cells]));
+    }
+  }
+  return lines;
 }
 
 async function rateTable(
@@ -164,11 +226,11 @@ async function commitsDuring(place: MeasuredStorage, script: string): Promise<Re
   using files = new DisposableStack();
   const writers = [];
   for (const [name, commit] of place.isMirrored ? Object.entries(COMMITS) : []) {
-    const file = files.use(await place.open(`log${writers.length}`));
+    const file = files.use(await place.files.open(`log${writers.length}`));
     await commit(file);
     writers.push({ name, commit: () => commit(file) });
   }
-  await place.sh("psql -c checkpoint; touch /tmp/importing");
+  await place.files.sh("psql -c checkpoint; touch /tmp/importing");
   await place.limit("100mbit");
   // The checkpoint may have lengthened the one-trip path's queue, which it could not on a link that was slow all along.
   await delay(RATE_MEMORY_MS);
@@ -180,7 +242,7 @@ async function commitsDuring(place: MeasuredStorage, script: string): Promise<Re
     return longest;
   };
   const [whole, ...commits] = await allDone([
-    secondsOf(() => place.sh(`trap 'rm /tmp/importing' EXIT; ${script}`)).finally(() => isOver = true),
+    secondsOf(() => place.files.sh(`trap 'rm /tmp/importing' EXIT; ${script}`)).finally(() => isOver = true),
     longestInsert(place),
     ...writers.map(({ commit }) => longest(commit)),
   ]);
@@ -193,7 +255,7 @@ async function commitsDuring(place: MeasuredStorage, script: string): Promise<Re
 
 /** Commits rows until the import ends, and returns the longest time, seconds. */
 async function longestInsert(place: MeasuredStorage): Promise<number> {
-  const output = await place.sh(`while [ -e /tmp/importing ]; do
+  const output = await place.files.sh(`while [ -e /tmp/importing ]; do
     echo 'insert into pgbench_history default values;'; usleep ${1_000 * PAUSE_MS}
   done | psql -v ON_ERROR_STOP=1 -c '\\timing' -f -`);
   return Math.max(...output.matchAll(/^Time: ([\d.]+)/gm).map(([, ms]) => Number(ms))) / 1_000;
@@ -203,18 +265,18 @@ async function longestInsert(place: MeasuredStorage): Promise<number> {
 function transactions(
   clients: number,
   { beside = ":" } = {},
-): (place: MeasuredStorage) => Promise<number> {
-  return async (place) => {
+): (place: Place) => Promise<number> {
+  return async ({ files }) => {
     // What is left to flush must not fall into the turn of another place.
-    const output = await place.sh(`pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS} &
-      ${beside}; wait $!; ${place.isMirrored ? "busybox sync -f ." : ""}`);
+    const output = await files.sh(`pgbench -n -N -c ${clients} -T ${PGBENCH_SECONDS} &
+      ${beside}; wait $!; ${files.isMirrored ? "busybox sync -f ." : ""}`);
     return Number(/^tps = (\S+)/m.exec(output)?.[1]);
   };
 }
 
 /** Overwrites every fourth page of a file and syncs it, as a checkpoint does. */
-async function scatteredPages(place: MeasuredStorage): Promise<number> {
-  using file = await place.open("table");
+async function scatteredPages({ files }: Place): Promise<number> {
+  using file = await files.open("table");
   const page = randomBytes(PAGE_BYTES);
   // In small writes, so that the page cache has small folios, as with a database.
   while (file.statSync().size < 4 * PAGES * PAGE_BYTES) file.writeSync(page);
@@ -232,20 +294,20 @@ async function scatteredPages(place: MeasuredStorage): Promise<number> {
   return pages / seconds;
 }
 
-function sequentialWrites(mib: number): (place: MeasuredStorage) => Promise<number> {
-  return async (place) => {
-    using file = await place.open("written");
+function sequentialWrites(mib: number): (place: Place) => Promise<number> {
+  return async ({ files }) => {
+    using file = await files.open("written");
     await file.truncate();
     await file.sync();
     const seconds = await secondsOf(() => fill(file, mib));
     // The data in the journal must still be written to its place, but not in the turn of another place.
-    if (place.isMirrored) await place.sh("busybox sync -f .");
+    if (files.isMirrored) await files.sh("busybox sync -f .");
     return mib / seconds;
   };
 }
 
 async function sequentialReads(place: MeasuredStorage): Promise<number> {
-  using file = await place.open("read");
+  using file = await place.files.open("read");
   if (file.statSync().size === 0) await fill(file, READ_MIB);
   await place.uncache("read");
   file.seekSync(0, Deno.SeekMode.Start);

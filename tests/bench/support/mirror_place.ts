@@ -1,4 +1,5 @@
 import { existsSync, readdirSync } from "node:fs";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { listOn, LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { DATA, IMAGE } from "../../e2e/support/postgres_table.ts";
@@ -19,8 +20,8 @@ export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-${"bef
 const PORT = 5432;
 const SCRIPT_TIMEOUT_MS = 600_000;
 /** No background work may fall into the turn of another place. */
-const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
-/** The database, and an idle service that can write to the same volume. That volume journals its data, as a managed directory does. */
+export const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
+/** The database, and an idle service that can write to the same volume. That volume journals its data. */
 const SHARED = `
 x-service: &service
   image: ${IMAGE}
@@ -32,6 +33,39 @@ services:
 volumes:
   pg: { name: pg, x-hypercore: { copies: 2, min_copies: 1, size: 3g } }
 `;
+
+/** A directory in a running container. */
+export class ContainerFiles {
+  readonly isMirrored: boolean;
+  readonly #agent: LiveAgent;
+  readonly #id: string;
+  readonly #dir: string;
+
+  constructor(agent: LiveAgent, { id, dir, isMirrored }: { id: string; dir: string; isMirrored: boolean }) {
+    this.isMirrored = isMirrored;
+    this.#agent = agent;
+    this.#id = id;
+    this.#dir = dir;
+  }
+
+  /** Runs a script in the container and directory, and returns its output. Throws if it fails. */
+  async sh(script: string): Promise<string> {
+    const args = ["exec", this.#id, "sh", "-ec", `cd ${this.#dir}; ${script}`];
+    const { code, out, err } = await this.#agent.cli(args, { deadlineMs: SCRIPT_TIMEOUT_MS });
+    if (code !== 0) throw new Error(`Cannot run "${script}" in "${this.#id}": ${err}`);
+    return out;
+  }
+
+  /** Opens a file in the directory. The container creates it, because the machine's root has no id there. */
+  async open(name: string): Promise<Deno.FsFile> {
+    if (!existsSync(this.pathOf(name))) await this.sh(`touch ${name}`);
+    return await Deno.open(this.pathOf(name), { read: true, write: true });
+  }
+
+  pathOf(name: string): string {
+    return `/proc/${this.#agent.workloadPids(this.#id)[0]}/root${this.#dir}/${name}`;
+  }
+}
 
 /** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
 export class MeasuredStorage implements AsyncDisposable {
@@ -60,8 +94,7 @@ export class MeasuredStorage implements AsyncDisposable {
     await place.#startDatabase();
     if (kind === "standby") await place.#startStandby();
     await place.untilInSync();
-    // The first change of each page logs all of it, which would dominate a short run.
-    await place.sh(`psql -c checkpoint -c 'update pgbench_accounts set abalance = 1 where aid % 30 = 0'`);
+    await touchPages(place.files);
     undo.move();
     return place;
   }
@@ -70,18 +103,9 @@ export class MeasuredStorage implements AsyncDisposable {
     return this.kind !== "directory" && this.kind !== "standby";
   }
 
-  /** Runs a script in the database's container and directory, and returns its output. Throws if it fails. */
-  async sh(script: string): Promise<string> {
-    const args = ["exec", this.#id, "sh", "-ec", `cd ${DATA}; ${script}`];
-    const { code, out, err } = await this.#first.cli(args, { deadlineMs: SCRIPT_TIMEOUT_MS });
-    if (code !== 0) throw new Error(`Cannot run "${script}" on "${this.kind}": ${err}`);
-    return out;
-  }
-
-  /** Opens a file in the database's directory. The container creates it, because the machine's root has no id there. */
-  async open(name: string): Promise<Deno.FsFile> {
-    if (!existsSync(this.#pathOf(name))) await this.sh(`touch ${name}`);
-    return await Deno.open(this.#pathOf(name), { read: true, write: true });
+  /** The database's directory. */
+  get files(): ContainerFiles {
+    return new ContainerFiles(this.#first, { id: this.#id, dir: DATA, isMirrored: this.isMirrored });
   }
 
   /** Drops a synced file from the page cache, in all layers. */
@@ -91,7 +115,7 @@ export class MeasuredStorage implements AsyncDisposable {
     await host.run(
       "sh",
       "-ec",
-      `for f in ${this.#pathOf(name)} ${layers}; do dd if=$f iflag=nocache count=0; done`,
+      `for f in ${this.files.pathOf(name)} ${layers}; do dd if=$f iflag=nocache count=0; done`,
     );
   }
 
@@ -100,7 +124,7 @@ export class MeasuredStorage implements AsyncDisposable {
     if (roundTripMs > 0) return await this.#relay?.delay(roundTripMs);
     await this.#removeRelay();
     // This commit waits for the new connection.
-    await this.sh("psql -c 'create table t (); drop table t'");
+    await this.files.sh("psql -c 'create table t (); drop table t'");
   }
 
   /** Limits what the first node sends to a rate of tc(8). */
@@ -117,7 +141,7 @@ export class MeasuredStorage implements AsyncDisposable {
       const query = "psql -Atc 'select sync_state from pg_stat_replication'";
       await this.#cluster.until(
         "the standby is synchronous",
-        async () => /^sync$/m.test(await this.sh(query)),
+        async () => /^sync$/m.test(await this.files.sh(query)),
       );
     }
     if (!this.isMirrored) return;
@@ -130,10 +154,7 @@ export class MeasuredStorage implements AsyncDisposable {
 
   /** Returns a text that changes when a mirror is dropped, even if it has returned. */
   backEnds(): string {
-    if (!this.isMirrored) return "";
-    const dir = `${this.#first.stateDir}/mirrors`;
-    return readdirSync(dir).map((id) => `${dir}/${id}/current.json`).filter((path) => existsSync(path))
-      .map((path) => Deno.readTextFileSync(path)).join();
+    return this.isMirrored ? backEndsOf(this.#first) : "";
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -153,10 +174,6 @@ export class MeasuredStorage implements AsyncDisposable {
     return this.#cluster.agents[0];
   }
 
-  #pathOf(name: string): string {
-    return `/proc/${this.#first.workloadPids(this.#id)[0]}/root${DATA}/${name}`;
-  }
-
   async #removeRelay(): Promise<void> {
     await using _relay = this.#relay;
     this.#relay = undefined;
@@ -169,11 +186,8 @@ export class MeasuredStorage implements AsyncDisposable {
     this.#id = this.#isShared
       ? await this.#deployShared()
       : await this.#spawn("n1", ["--volume", volume, "--publish", `${PORT}:${PORT}`, "--", ...SETTINGS]);
-    const answers = async () =>
-      (await this.#first.cli(["exec", this.#id, "psql", "-c", "select"])).code === 0;
-    await this.#cluster.until("the database answers", answers);
-    if (this.#isShared) await this.sh(`grep -q ' ${DATA} .*data=journal' /proc/mounts`);
-    await this.sh("pgbench --initialize --quiet --scale 2");
+    await prepareTables(this.files, this.#cluster);
+    if (this.#isShared) await this.files.sh(`grep -q ' ${DATA} .*data=journal' /proc/mounts`);
   }
 
   /** Returns the id of the database's workload. */
@@ -187,7 +201,7 @@ export class MeasuredStorage implements AsyncDisposable {
   async #startStandby(): Promise<void> {
     const ports = { first: PORT, last: PORT };
     this.#relay = await DelayRelay.start(this.#first.host, { client: TestLan.address(1), ports });
-    await this.sh(`echo 'host replication all all trust' >>pg_hba.conf
+    await this.files.sh(`echo 'host replication all all trust' >>pg_hba.conf
       psql -c "alter system set synchronous_standby_names = walreceiver" -c 'select pg_reload_conf()'`);
     const script = `pg_basebackup -h ${TestLan.address(0)} -D ${DATA} --write-recovery-conf --checkpoint fast
       chown -R postgres:postgres ${DATA}; exec start-postgres ${SETTINGS.join(" ")}`;
@@ -197,4 +211,25 @@ export class MeasuredStorage implements AsyncDisposable {
   #spawn(node: string, args: string[]): Promise<string> {
     return this.#first.spawn("--image-ref", IMAGE, "--cpu", "2", "--mem", "1g", "--node", node, ...args);
   }
+}
+
+/** Waits until a database answers, and creates the tables of pgbench. */
+export async function prepareTables(database: ContainerFiles, cluster: LiveCluster): Promise<void> {
+  await cluster.until(
+    "the database answers",
+    () => database.sh("psql -c select").then(() => true, () => false),
+  );
+  await database.sh("pgbench --initialize --quiet --scale 2");
+}
+
+/** Changes each page once. The first change of a page logs all of it, which would dominate a short run. */
+export async function touchPages(database: ContainerFiles): Promise<void> {
+  await database.sh(`psql -c checkpoint -c 'update pgbench_accounts set abalance = 1 where aid % 30 = 0'`);
+}
+
+/** Returns a text that changes when a volume of this primary drops a mirror, even if the mirror has returned. */
+export function backEndsOf({ stateDir }: LiveAgent): string {
+  const dir = `${stateDir}/mirrors`;
+  return readdirSync(dir).map((id) => `${dir}/${id}/current.json`).filter((path) => existsSync(path))
+    .map((path) => Deno.readTextFileSync(path)).join();
 }

@@ -86,6 +86,12 @@ class Project {
     assert.match(await this.#untilSql("check table inno"), /status\tOK/);
   }
 
+  /** Asserts that the volume journals by inode. */
+  async expectJournalingByInode(): Promise<void> {
+    assert.doesNotMatch(await this.#sh("db", "grep /var/lib/mysql /proc/mounts"), /data=journal/);
+    assert.match(await this.#sh("redis", "grep ' /data ' /proc/mounts"), /nodelalloc/);
+  }
+
   /** Returns what has become of the MyISAM table, and replaces it by a new one. */
   async inspectMyIsam(): Promise<string> {
     const count = () => this.#sql("select count(*) from isam where length(body) > 0");
@@ -182,6 +188,8 @@ Deno.test("Redis and InnoDB in one managed directory return after each power cut
   const mirrored = new Project(`${machines.disk(0).path}/shop`, () => machines.agents[0]);
   const control = new Project(`${single.disk.path}/shop`, () => single.agent);
   await allEnded([mirrored.up("--copies 2"), control.up("")]);
+  const flags = await machines.agents[0].terminal(`cd ${mirrored.dir}; lsattr -d redis db/ibdata1`);
+  assert.match(flags.out, /^\S*j\S* redis\s+[^j ]+ db\/ibdata1/m);
 
   const failOver = async () => {
     const primary = await primaryOf(machines);
@@ -189,6 +197,7 @@ Deno.test("Redis and InnoDB in one managed directory return after each power cut
     await machines.powerOff([primary]);
     assert.ok(await mirrored.redisReturns(), "Redis rejects its log");
     await mirrored.expectInnoDb();
+    await mirrored.expectJournalingByInode();
     console.log(`managed directory: Redis returns; MyISAM is ${await mirrored.inspectMyIsam()}`);
     await machines.powerOn(primary);
   };
