@@ -33,7 +33,7 @@ async function exemptOn(agent: LiveAgent): Promise<string[]> {
   return [...listing.matchAll(/^[^j\s]+ (\S+)/gm)].map(([, path]) => path).sort();
 }
 
-/** Returns the journaling of the volume's mount, or undefined while the service does not run on this node. */
+/** Returns the journaling of the volume's mount, or undefined if this node has not mounted an image. */
 async function modeOn(agent: LiveAgent): Promise<string | undefined> {
   const { out } = await agent.terminal(`grep ' ${agent.dataDir}/volumes/${VOLUME}/data ' /proc/mounts`);
   return out.includes("data=journal") ? "all" : out.includes("nodelalloc") ? "by inode" : undefined;
@@ -45,14 +45,27 @@ Deno.test("only the directory of a database is exempt from journaling", async (t
   const [home] = cluster.agents;
   const move = (to: string) => home.ok("move", "shop/db", "--to", to, "--min-uptime", "1s");
   const write = (service: string, path: string) => home.ok("exec", `shop/${service}`, "touch", path);
+  const untilLive = () =>
+    cluster.until(
+      "the project is at its path",
+      async () => (await home.terminal("ls /srv/shop/db")).code === 0,
+    );
   await home.load(busyboxImage(), BOX.image);
   await home.host.run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/srv");
 
   await step(t, "a conversion fills an exempt directory", async () => {
     await run(home, "mkdir -m 700 db uploads; echo 17 >db/PG_VERSION; touch uploads/photo");
-    await up(home, SERVICES, "--copies 2 --backup every=1h");
+    await up(home, SERVICES, "--copies 2");
     assert.deepEqual(await exemptOn(home), ["./db", "./db/PG_VERSION"]);
     assert.equal(await modeOn(home), "by inode");
+  });
+
+  await step(t, "so does the conversion of a plain volume to an image", async () => {
+    await home.ok("volume", "set", VOLUME, "--copies", "1");
+    assert.equal(await modeOn(home), undefined);
+    await home.ok("volume", "set", VOLUME, "--copies", "2");
+    await untilLive();
+    assert.deepEqual(await exemptOn(home), ["./db", "./db/PG_VERSION"]);
     await home.ok("backup", "shop");
   });
 
@@ -69,10 +82,7 @@ Deno.test("only the directory of a database is exempt from journaling", async (t
     assert.equal(await modeOn(mirror), "by inode");
     await untilInSync(cluster, { name: VOLUME, count: 3 });
     await move(home.name);
-    await cluster.until(
-      "the project is back",
-      async () => (await home.terminal("ls /srv/shop/db")).code === 0,
-    );
+    await untilLive();
   });
 
   await step(
@@ -82,10 +92,7 @@ Deno.test("only the directory of a database is exempt from journaling", async (t
       await up(home, { ...SERVICES, web: { ...BOX, volumes: ["./db.old:/old"] } });
       await cluster.until("the volume journals all data", async () => await modeOn(home) === "all");
       await cluster.until("web runs", async () => (await home.cli(["exec", "shop/web", "true"])).code === 0);
-      await cluster.until(
-        "the project is back",
-        async () => (await home.terminal("ls /srv/shop/db")).code === 0,
-      );
+      await untilLive();
       await up(home, SERVICES);
     },
   );
