@@ -4,7 +4,7 @@ import type { FifoReader, FifoWriter } from "./fifo.ts";
 import { pause, type TaskProcess } from "./task_process.ts";
 
 /** Maximum number of bytes to drain per stream after the process has exited. It exceeds the capacity of all pipes. */
-export const MAX_DRAIN_BYTES = 1 << 20;
+export const MAX_DRAIN_BYTES = 2 << 20;
 
 /**
  * Idle timeout for draining the output of an exited process, in milliseconds. It is necessary because child processes may keep the

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../tests/support/fake.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { concatBytes } from "../lib/streams.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { ExecStartError, execStartError, isCommandError } from "./exec_error.ts";
@@ -61,12 +62,11 @@ Deno.test("a FIFO transfers data with backpressure and ends with its writer", as
   const chunks = reader.chunks();
   const first = await chunks.next();
   assert(written < 40, "not all of it fits");
-  let bytes = first.value!.length;
   const end = writer.end();
-  for await (const chunk of chunks) bytes += chunk.length;
+  const received = [first.value!, ...await Array.fromAsync(chunks)];
   await end;
   await Promise.all(writes);
-  assert.equal(bytes, 40 * data.length);
+  assert.deepEqual(concatBytes(received), concatBytes(writes.map(() => data)));
   await writer.write(data); // is dropped
   assert.equal(descriptorsOf(fifo.path), 0);
 });

@@ -1,5 +1,6 @@
 import { addAbortListener } from "node:events";
 import type { ForwardPortRequest } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { inLargeChunks } from "../../../runtime/lib/chunks.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import type { Workload } from "../../workloads/workload.ts";
@@ -31,7 +32,7 @@ export async function* forwardPort(
     // Ignore send errors. A reset or an abort also ends the read loop, which reports the error after
     // delivering the earlier data.
     send(requests, connection).catch(() => {});
-    for await (const data of connection.readable) yield { data };
+    for await (const data of inLargeChunks(connection.readable)) yield { data };
   } catch (cause) {
     signal.throwIfAborted();
     throw new RuntimeError("precondition", `${action}: ${reasonOf(cause)}`, { cause });

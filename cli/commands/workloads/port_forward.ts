@@ -1,5 +1,6 @@
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { CHUNK_BYTES } from "../../../runtime/lib/chunks.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
@@ -9,9 +10,6 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { resolveName } from "../project.ts";
-
-/** Maximum number of bytes of a forwarded connection's data that one API message carries. */
-const CHUNK_BYTES = 64 << 10;
 
 /** A port of a workload, and how to reach it. */
 interface Destination {

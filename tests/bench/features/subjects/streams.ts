@@ -1,3 +1,5 @@
+import { fileURLToPath } from "node:url";
+import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { docker, type Subject } from "../row.ts";
 
 /** Reads its input, and prints the number of MiB. BusyBox's `wc` would cost more than the stream. */
@@ -6,6 +8,9 @@ const SINK_HAS_ALL = 'has "^$N\\+0 records in"';
 const OUTPUT_IS_DATA = 'cmp data "$OUT"';
 const COPY_IS_DATA =
   `same "$(compose exec -T box sh -c 'md5sum </tmp/copy; rm /tmp/copy')" "$(md5sum <data)"`;
+const RELAY_SCRIPT = fileURLToPath(import.meta.resolve("../bare_relay.ts"));
+/** Runs the command that follows. The rows named `bare-…` show what Deno's HTTP/2 costs without Hypercore. */
+const RELAY = commandLine`${Deno.execPath()} run -A --no-config ${RELAY_SCRIPT}`;
 
 /** One large file on its way into and out of a container. */
 export const STREAMS: Subject = {
@@ -53,6 +58,24 @@ export const STREAMS: Subject = {
       check: "cmp data copy; rm copy",
       beside: docker(),
       target: 1.5,
+    },
+    {
+      name: "bare-exec-input",
+      run: `${RELAY} ${SINK} <data`,
+      check: SINK_HAS_ALL,
+      beside: docker({ run: `compose exec -T box ${SINK} <data` }),
+    },
+    {
+      name: "bare-exec-output",
+      run: `cat data | ${RELAY} cat`,
+      check: OUTPUT_IS_DATA,
+      beside: docker({ run: "compose exec -T box cat /www/data" }),
+    },
+    {
+      name: "bare-cp",
+      run: `tar -c --transform=s/data/copy/ data | ${RELAY} tar -x`,
+      check: "cmp data copy; rm copy",
+      beside: docker({ run: "compose cp data box:/tmp/copy", check: COPY_IS_DATA }),
     },
     {
       name: "port-forward",
