@@ -9,7 +9,7 @@ import { buffer } from "node:stream/consumers";
 import type { ContentFile } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_CONTENT_BYTES } from "../core/limits.ts";
 import { type FileStatus, readSmallFile } from "../../../../runtime/files/small_files.ts";
-import { tarOf } from "../../../../runtime/files/tar_writer.ts";
+import { tarOf } from "../../../../runtime/lib/tar_writer.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
 
 /** Block size of tar archives, in bytes. */

@@ -6,7 +6,7 @@
 import { createHash } from "node:crypto";
 import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { tarOf } from "../../../../runtime/files/tar_writer.ts";
+import { tarOf } from "../../../../runtime/lib/tar_writer.ts";
 import { nextTurn } from "../../../../runtime/lib/async.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";

@@ -1,4 +1,4 @@
-import { concatBytes } from "../lib/streams.ts";
+import { concatBytes } from "./streams.ts";
 
 /** Minimum size of an archive's chunks, in bytes. Each chunk costs its consumer a call or a message. */
 const ARCHIVE_CHUNK_BYTES = 256 << 10;
