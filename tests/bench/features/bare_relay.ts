@@ -1,11 +1,11 @@
 /**
- * The control for transfers: passes standard input through one connection of Deno's `node:http2` to the command in the
+ * The control for transfers: passes standard input through one connection of the agent's HTTP/2 to the command in the
  * arguments. Client and server share a process, and there is no protobuf, no token and no container.
  */
 
 import { once } from "node:events";
-import http2 from "node:http2";
 import type { AddressInfo } from "node:net";
+import http2 from "../../../runtime/deno/http2.ts";
 
 const WINDOW_BYTES = 1 << 20;
 

@@ -9,8 +9,8 @@ const OUTPUT_IS_DATA = 'cmp data "$OUT"';
 const COPY_IS_DATA =
   `same "$(compose exec -T box sh -c 'md5sum </tmp/copy; rm /tmp/copy')" "$(md5sum <data)"`;
 const RELAY_SCRIPT = fileURLToPath(import.meta.resolve("../bare_relay.ts"));
-/** Runs the command that follows. The rows named `bare-…` show what Deno's HTTP/2 costs without Hypercore. */
-const RELAY = commandLine`${Deno.execPath()} run -A --no-config ${RELAY_SCRIPT}`;
+/** Runs the command that follows. The rows named `bare-…` show what Deno's HTTP/2 costs alone. */
+const RELAY = commandLine`${Deno.execPath()} run -A --no-config --v8-flags=--expose-gc ${RELAY_SCRIPT}`;
 
 /** One large file on its way into and out of a container. */
 export const STREAMS: Subject = {
