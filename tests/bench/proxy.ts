@@ -11,6 +11,7 @@ import {
   startUpstream,
 } from "./support/proxy_peers.ts";
 import { cpuMs, rssMiB, wrk } from "./support/measure.ts";
+import { setting } from "./support/setting.ts";
 import { median } from "./support/stats.ts";
 
 /** Options of {@linkcode proxyBench}; the defaults take about four minutes. */
@@ -123,7 +124,7 @@ export async function honoBench({ rounds = 5, seconds = 2 }: ProxyBenchOptions =
  * $HYPERCORE_BEFORE are the directories of the two bundles. Returns a Markdown table of medians.
  */
 export async function proxyChangeBench(
-  { rounds = 61, seconds = 1 }: ProxyBenchOptions = {},
+  { rounds = setting("ROUNDS", 61), seconds = 1 }: ProxyBenchOptions = {},
 ): Promise<string> {
   const [now, before] = ["HYPERCORE_BUNDLE", "HYPERCORE_BEFORE"].map((name) => Deno.env.get(name));
   if (!now || !before) return "Not measured: HYPERCORE_BUNDLE and HYPERCORE_BEFORE must name two bundles.";

@@ -1,20 +1,19 @@
 import { setTimeout as delay } from "node:timers/promises";
+import { smallProgramOf } from "../../../cli/small_programs.ts";
 import { invocation } from "../../e2e/support/deno_args.ts";
 import { API_PORT, LiveAgent } from "../../e2e/support/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";
-import { DEADLINE_MS } from "../../support/until.ts";
 import { type Comparison, sharedRuns } from "./comparison.ts";
 import type { Load } from "./loads.ts";
+import { type Invocation, timeCommand } from "./timed_command.ts";
 
 const IMAGE_NAME = "docker.io/bench/idle:1";
 const IDLE = ["sh", "-c", "echo started; exec sleep 100000"];
 const CONTAINERS = 50;
 /** Time without commands after which memory is measured, milliseconds. */
 const IDLE_MS = 90_000;
-/** Prints the duration of a command in microseconds, without the time to enter its namespace. */
-const TIMED = 'began=${EPOCHREALTIME/[.,]}; "$@" >/dev/null && echo $((${EPOCHREALTIME/[.,]} - began))';
 /** Pause before a timed command, so that it does not compete with what the previous command left to do, in milliseconds. */
 const SETTLE_MS = 300;
 
@@ -35,6 +34,8 @@ const PROJECT = {
 const UP = "up -d --wait";
 /** The commands that need a running project, with their targets. */
 const WHILE_UP = { "ps": 1, "logs a": 1, "exec -T a true": 1, "run --rm -T --no-deps a true": 1 };
+/** The commands of one round beside an earlier build. The plain `up -d` has nothing to change. */
+const CYCLE = [UP, ...Object.keys(WHILE_UP), "up -d", "down"];
 /** Programs that show Deno's share of `ps`. */
 const DENO_CONTROLS = {
   "an empty Deno program": "",
@@ -45,9 +46,7 @@ const DENO_CONTROLS = {
 export async function composeCommands(owned: AsyncDisposableStack): Promise<Comparison[]> {
   if (!hasExecutable()) return [];
   const { agent, docker } = await startSystems(owned);
-  const cwd = `${agent.dir}/bench`;
-  await Deno.mkdir(cwd);
-  await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify(PROJECT));
+  const cwd = await writeProject(agent);
   const own = new Project(agent.host, { words: invocation([]).flat(), env: agent.cliEnv(), cwd });
   const peer = new Project(docker.host, { words: [docker.program, "compose"], env: docker.cliEnv, cwd });
   const row = (title: string, loadOf: (project: Project) => Load, target?: number): Comparison => ({
@@ -86,6 +85,54 @@ export async function composeCommands(owned: AsyncDisposableStack): Promise<Comp
     ...denoControls,
     besidePs("`ps` as the first run of a new executable", firstRun),
   ];
+}
+
+/**
+ * Compares the everyday commands with those of an `earlier` bundle, each with its own agent. The project has
+ * no volumes, so the defaults for copies do not matter.
+ */
+export async function commandsOfBoth(owned: AsyncDisposableStack, earlier: string): Promise<Comparison[]> {
+  const now = await startCycles(owned, Deno.env.get("HYPERCORE_BUNDLE")!);
+  const before = await startCycles(owned, earlier);
+  const titles = CYCLE.flatMap((
+    command,
+  ) => [`\`${command}\`, ms`, `\`${command}\`, CPU time of the client, ms`]);
+  return titles.map((title, at) => ({
+    title,
+    isTime: true,
+    own: now(at),
+    peers: [{ name: "earlier build", load: before(at), target: 1.05 }],
+  }));
+}
+
+/** Starts an agent of a bundle. Returns the loads of {@linkcode CYCLE}: for each command its duration, and then its CPU time. */
+async function startCycles(owned: AsyncDisposableStack, bundle: string): Promise<(index: number) => Load> {
+  const agent = owned.use(await LiveAgent.start({ flags: ["--proxy-workers", "0"], bundle }));
+  await agent.load(await busyboxImage(), IMAGE_NAME);
+  const cwd = await writeProject(agent);
+  return sharedRuns(async () => {
+    const figures: number[] = [];
+    for (const args of CYCLE.map((command) => command.split(" "))) {
+      // As in tools/launcher.sh, each program has its own cache.
+      const env = agent.cliEnv({ DENO_DIR: `${agent.dir}/deno-${smallProgramOf(args) ?? "large"}` });
+      await delay(SETTLE_MS);
+      const { wallMs, cpuMs } = await timeCommand(agent.host, {
+        words: invocation(args, [], bundle).flat(),
+        env,
+        cwd,
+      });
+      figures.push(wallMs, cpuMs);
+    }
+    return figures;
+  });
+}
+
+/** Returns the directory of a new project. */
+async function writeProject(agent: LiveAgent): Promise<string> {
+  const dir = `${agent.dir}/bench`;
+  await Deno.mkdir(dir);
+  await Deno.writeTextFile(`${dir}/compose.yaml`, JSON.stringify(PROJECT));
+  return dir;
 }
 
 /** The project on one system. Commands are given as their arguments, separated by spaces. */
@@ -154,23 +201,8 @@ async function startSystems(owned: AsyncDisposableStack): Promise<{ agent: LiveA
   return { agent, docker };
 }
 
-/** A program with its arguments, environment and working directory. */
-interface Invocation {
-  words: string[];
-  env: Record<string, string>;
-  cwd: string;
-}
-
-async function durationMs(host: TestHost, { words, env, cwd }: Invocation): Promise<number> {
-  const args = ["-c", `cd "$0" || exit; ${TIMED}`, cwd, ...words];
-  const { code, stdout, stderr } = await host.runCommand({
-    program: "bash",
-    args,
-    env,
-    timeoutMs: DEADLINE_MS,
-  });
-  if (code !== 0) throw new Error(`Cannot run "${words.join(" ")}": ${stderr}`);
-  return Number(stdout) / 1000;
+async function durationMs(host: TestHost, invocation: Invocation): Promise<number> {
+  return (await timeCommand(host, invocation)).wallMs;
 }
 
 /**

@@ -7,10 +7,10 @@ import { machineFacts, startBenchAgent } from "../support/agent.ts";
 import { setting } from "../support/setting.ts";
 import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
-import { composeCommands, idleMemory } from "./commands.ts";
+import { commandsOfBoth, composeCommands, idleMemory } from "./commands.ts";
 import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
 import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
-import { rollouts } from "./rollouts.ts";
+import { mirroredRollouts, rollouts } from "./rollouts.ts";
 import { deployOnDocker, deployOnHypercore, type Tunnel } from "./systems.ts";
 
 /** Default number of rounds, and duration of a sample; overridden by ROUNDS and SAMPLE_SECONDS. */
@@ -46,7 +46,9 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
   compose: composeCommands,
   memory: idleMemory,
   spawn: withEarlierBuild(spawnsOfBoth),
+  "earlier-commands": withEarlierBuild(commandsOfBoth),
   "earlier-rollouts": withEarlierBuild((owned, earlier) => rollouts(owned, { earlier })),
+  "earlier-mirrored": withEarlierBuild(mirroredRollouts),
   "earlier-node": withEarlierBuild(portsOfBoth),
   "earlier-vxlan": withEarlierBuild((owned, bundle) => tunnelsOfBoth(owned, { tunnel: "vxlan", bundle })),
   "earlier-wireguard": withEarlierBuild((owned, bundle) =>

@@ -19,7 +19,7 @@ const HEALTH_CHECK = {
 /** Hypercore or Docker Compose. Both functions return the duration of their command in seconds. */
 interface System {
   /** Deploys the services, and then checks that the first port serves this version. */
-  up(services: object, version?: string): Promise<number>;
+  up(project: object, version?: string): Promise<number>;
   down(): Promise<number>;
 }
 
@@ -29,8 +29,8 @@ export async function rollouts(
   { isOnlyTwenty, earlier }: { isOnlyTwenty?: boolean; earlier?: string } = {},
 ): Promise<Comparison[]> {
   const systems = [
-    await startHypercore(owned, earlier && Deno.env.get("HYPERCORE_BUNDLE")),
-    await (earlier ? startHypercore(owned, earlier) : startCompose(owned)),
+    await startHypercore(owned, { bundle: earlier && Deno.env.get("HYPERCORE_BUNDLE") }),
+    await (earlier ? startHypercore(owned, { bundle: earlier }) : startCompose(owned)),
   ];
   /** Returns a comparison for each duration that `run` returns. */
   const rows = (
@@ -50,20 +50,63 @@ export async function rollouts(
   ]));
   const ofTwenty = rows(
     { "deploy of 20 services": 0.55, "removal of 20": 0.9 },
-    async ({ up, down }) => [await up(twenty), await down()],
+    async ({ up, down }) => [await up({ services: twenty }), await down()],
   );
   if (isOnlyTwenty) return ofTwenty;
   return [
     ...rows(
       { "deploy of 3 services": 0.45, "update of one": 0.45, "removal of 3": 1 },
-      async ({ up, down }) => [await up(chain()), await up(chain({ version: "2" }), "2"), await down()],
+      async (
+        { up, down },
+      ) => [
+        await up({ services: chain() }),
+        await up({ services: chain({ version: "2" }) }, "2"),
+        await down(),
+      ],
     ),
     ...ofTwenty,
   ];
 }
 
-async function startHypercore(owned: AsyncDisposableStack, bundle?: string): Promise<System> {
-  const { agents: [agent], lan } = owned.use(await LiveCluster.start(1, { spareHosts: 1, bundle }));
+/**
+ * Compares `deploy` and `remove` of a service that has a mirrored volume with those of an `earlier` bundle,
+ * on three nodes. The warm-up creates the volume, and later rounds use it again.
+ */
+export async function mirroredRollouts(owned: AsyncDisposableStack, earlier: string): Promise<Comparison[]> {
+  const start = async (bundle?: string) => {
+    const { up, down } = await startHypercore(owned, { bundle, nodes: 3 });
+    return sharedRuns(async () => [await up(mirrored("1")), await up(mirrored("2"), "2"), await down()]);
+  };
+  const now = await start(Deno.env.get("HYPERCORE_BUNDLE"));
+  const before = await start(earlier);
+  return ["deploy", "update", "removal"].map((step, at) => ({
+    title: `${step} with a mirrored volume, s`,
+    isTime: true,
+    own: now(at),
+    peers: [{ name: "earlier build", load: before(at), target: 1.1 }],
+  }));
+}
+
+/** Returns a project with a mirrored volume. It states `min_copies`, because the default differs between releases. */
+function mirrored(version: string): object {
+  const web = service({
+    healthcheck: HEALTH_CHECK,
+    ports: [`${PORT}:80`],
+    environment: { VERSION: version },
+    volumes: ["data:/data"],
+    deploy: { placement: { constraints: ["node.hostname == n1"] } },
+  });
+  return {
+    services: { web },
+    volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "256m" } } },
+  };
+}
+
+async function startHypercore(
+  owned: AsyncDisposableStack,
+  { bundle, nodes = 1 }: { bundle?: string; nodes?: number },
+): Promise<System> {
+  const { agents: [agent], lan } = owned.use(await LiveCluster.start(nodes, { spareHosts: 1, bundle }));
   await agent.load(pageImage(), IMAGE_NAME);
   const run = async (...args: string[]) => {
     const { code, err } = await agent.cli(args, { bundle });
@@ -91,13 +134,13 @@ function pageImage() {
   return busyboxImage({ layers: [{ "etc/serve.sh": { content: SERVE } }] });
 }
 
-/** The system runs on the first host, and its visitor on the second. */
+/** The system runs on the first host, and its visitor on the last. */
 function systemOf(
   { lan, file, up, down }: { lan: TestLan; file: string; up(): Promise<unknown>; down(): Promise<unknown> },
 ): System {
   return {
-    async up(services, version = "1") {
-      await Deno.writeTextFile(file, JSON.stringify({ services }));
+    async up(project, version = "1") {
+      await Deno.writeTextFile(file, JSON.stringify(project));
       const seconds = await timed(up);
       const request = {
         program: "curl",
@@ -106,7 +149,7 @@ function systemOf(
       };
       await until(
         `version ${version} answers`,
-        async () => (await lan.hosts[1].runCommand(request)).stdout === `${version}\n`,
+        async () => (await lan.hosts.at(-1)!.runCommand(request)).stdout === `${version}\n`,
       );
       return seconds;
     },
