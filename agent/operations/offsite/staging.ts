@@ -6,6 +6,7 @@ import type { VolumeBackup } from "../../storage/backups/consistent_backup.ts";
 import { isHash } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
 import { Restic } from "../../storage/backups/restic.ts";
+import { withLastingLocks } from "./lasting_locks.ts";
 import type { Target } from "./target.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
@@ -46,7 +47,8 @@ export class Staging {
     this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
     this.restic = new Restic(`${dir}/staging/cache`, { resticProcesses });
     this.path = `${this.#store.dir}/${repository}`;
-    this.access = { repository, files: this.#store.files(repository), password: target.recoveryKey };
+    const files = withLastingLocks(this.#store.files(repository));
+    this.access = { repository, files, password: target.recoveryKey };
   }
 
   /**
