@@ -11,6 +11,8 @@ export interface VolumeSource {
   repository: string;
   files: RepositoryFiles;
   password: string;
+  /** Id of the node that stores the repository. Absent if the repository is on this node. */
+  nodeId?: string;
   /** Id of the parent snapshot: restic reads only the files that have changed since then. If absent, restic reads all files. */
   parent?: string;
   /** Tags of the snapshot. */

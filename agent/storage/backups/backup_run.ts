@@ -133,6 +133,7 @@ export class BackupRuns {
   ): Promise<ConsistentBackup> {
     const requests = open.map(({ catalog, ...repository }) => ({
       ...repository,
+      nodeId: repository.places[0].nodeId,
       previous: newestBackup(catalog),
     }));
     return backUpConsistently(requests, {

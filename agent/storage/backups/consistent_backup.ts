@@ -52,7 +52,8 @@ export interface VolumeBackup {
 }
 
 /** A volume that has data on this node, and the repository for its backup. */
-export interface BackupRequest extends Pick<VolumeSource, "repository" | "files" | "password" | "tags"> {
+export interface BackupRequest
+  extends Pick<VolumeSource, "repository" | "files" | "password" | "nodeId" | "tags"> {
   volume: NodeVolume;
   /** The volume's newest earlier backup in the repository that receives this backup. */
   previous?: VolumeBackup;

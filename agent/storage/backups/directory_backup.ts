@@ -257,7 +257,7 @@ function removeDraft({ files, parent }: Draft, signal: AbortSignal): Promise<voi
 }
 
 /**
- * Probes the repositories until the result is disposed. `lost` aborts if one fails or does not respond for
+ * Probes one repository on each node until the result is disposed. `lost` aborts if one fails or does not respond for
  * {@linkcode MAX_PAUSED_SILENCE_MS}. Without this, restic would wait and retry, and keep the workload paused
  * meanwhile.
  */
@@ -270,7 +270,7 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
       await sleep(PROBE_MS, ended.signal);
     }
   };
-  for (const source of sources) {
+  for (const [source] of Map.groupBy(sources, ({ nodeId }) => nodeId).values()) {
     probe(source).catch((cause) => {
       const message = `Cannot back up volume "${source.volume}": the node for its backups does not respond`;
       lost.abort(new RuntimeError("unavailable", message, { cause }));
