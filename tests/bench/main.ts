@@ -21,6 +21,7 @@ import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
+import { backupsBench } from "./scale/backups.ts";
 import { densityBench } from "./scale/density.ts";
 import { nodesBench } from "./scale/nodes.ts";
 import { weightBench } from "./scale/weight.ts";
@@ -83,6 +84,7 @@ const BENCHES = {
   volumes: { title: "Idle volumes, simulated", run: volumesBench },
   join: { title: "Joins and idle nodes", run: joinBench },
   weight: { title: "A small node, compared with an earlier build", run: weightBench },
+  backups: { title: "Backups of many volumes, compared with an earlier build", run: backupsBench },
   density: { title: "A full node, beside Docker", run: densityBench },
   nodes: { title: "Many nodes, beside Swarm", run: nodesBench },
   scale: { title: "Large clusters, simulated", run: () => Promise.resolve(clusterScaleBench()) },

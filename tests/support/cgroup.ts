@@ -100,6 +100,12 @@ export async function removeCgroup(dir: string, { heir }: { heir: string }): Pro
   });
 }
 
+/** Like {@linkcode removeCgroup}, but also removes the cgroup's descendants. */
+export async function removeCgroupTree(dir: string, { heir }: { heir: string }): Promise<void> {
+  for (const child of childCgroups(dir)) await removeCgroupTree(child, { heir });
+  await removeCgroup(dir, { heir });
+}
+
 /** Reads a file of a process or a cgroup; empty if that has ended. */
 export function readUnlessGone(path: string): string {
   try {

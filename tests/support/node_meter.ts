@@ -1,6 +1,20 @@
-import { cgroupPids, cpuCgroupDir, cpuSecondsOf, isUnified, readUnlessGone, removeCgroup } from "./cgroup.ts";
+import { existsSync } from "node:fs";
+import { MemoryCgroup } from "../../runtime/memory/cgroup.ts";
+import {
+  cgroupPids,
+  cpuCgroupDir,
+  cpuSecondsOf,
+  isUnified,
+  readUnlessGone,
+  removeCgroup,
+  removeCgroupTree,
+} from "./cgroup.ts";
 import type { TestHost } from "./host.ts";
 import { inNetwork } from "./local_request.ts";
+
+/** Mounts the cgroup `$0` in place of its parent, and runs a command. runc fails if the parent's mount is only covered. */
+const REPLACE_TOP =
+  /* sh */ 'mount --bind "$0" /mnt && umount -l "${0%/*}" && mount --move /mnt "${0%/*}" && exec "$@"';
 
 /** What a node has used since its start. */
 export interface Usage {
@@ -25,26 +39,48 @@ export interface Usage {
 export class NodeMeter implements AsyncDisposable {
   /** The namespace of containerd that the node must use. It is the parent of its containers' cgroups. */
   readonly namespace = `metered-${crypto.randomUUID().slice(0, 8)}`;
-  readonly #containersDir = cpuCgroupDir(this.namespace);
-  readonly #daemonsDir = `${this.#containersDir}-daemons`;
+  /** The cgroup with all of the node's memory, which the node takes for the topmost one. Only with `isContained`. */
+  readonly memory: MemoryCgroup | undefined;
+  readonly #containersDir: string;
+  readonly #daemonsDir: string;
   /** The same two for memory, which has its own hierarchy with cgroups v1. */
-  readonly #containersMemoryDir = this.#containersDir.replace("cpuacct", "memory");
-  readonly #daemonsMemoryDir = `${this.#containersMemoryDir}-daemons`;
-  readonly #ownDirs = new Set([this.#daemonsDir, this.#daemonsMemoryDir]);
+  readonly #containersMemoryDir: string;
+  readonly #daemonsMemoryDir: string;
+  readonly #ownDirs: ReadonlySet<string>;
 
-  private constructor(readonly host: TestHost) {}
+  private constructor(readonly host: TestHost, isContained: boolean) {
+    this.memory = isContained ? MemoryCgroup.top().child(`${this.namespace}-node`) : undefined;
+    this.#containersMemoryDir = (this.memory ?? MemoryCgroup.top()).child(this.namespace).dir;
+    this.#daemonsMemoryDir = `${this.#containersMemoryDir}-daemons`;
+    this.#containersDir = isUnified() ? this.#containersMemoryDir : cpuCgroupDir(this.namespace);
+    this.#daemonsDir = `${this.#containersDir}-daemons`;
+    this.#ownDirs = new Set([this.#daemonsDir, this.#daemonsMemoryDir]);
+  }
 
-  static create(host: TestHost): NodeMeter {
-    const meter = new NodeMeter(host);
-    for (const dir of meter.#ownDirs) Deno.mkdirSync(dir);
+  /** With `isContained`, the node runs as in a system container, whose {@linkcode memory} can be limited. */
+  static create(host: TestHost, { isContained = false } = {}): NodeMeter {
+    const meter = new NodeMeter(host, isContained);
+    for (const dir of meter.#ownDirs) Deno.mkdirSync(dir, { recursive: true });
     return meter;
   }
 
   /** Command that must run the node's daemon. */
   get wrapper(): string[] {
-    return [...this.#ownDirs].flatMap((
+    const enter = [...this.#ownDirs].flatMap((
       dir,
     ) => ["sh", "-c", 'echo $$ >"$0" && exec "$@"', `${dir}/cgroup.procs`]);
+    if (this.memory === undefined) return enter;
+    return [
+      ...enter,
+      "unshare",
+      "--mount",
+      "--propagation",
+      "slave",
+      "sh",
+      "-c",
+      REPLACE_TOP,
+      this.memory.dir,
+    ];
   }
 
   usage(): Usage {
@@ -99,7 +135,8 @@ export class NodeMeter implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const dir of this.#ownDirs) await removeCgroup(dir, { heir: `${dir}/..` });
+    if (this.memory !== undefined) await removeCgroupTree(this.memory.dir, { heir: `${this.memory.dir}/..` });
+    for (const dir of this.#ownDirs) if (existsSync(dir)) await removeCgroup(dir, { heir: `${dir}/..` });
   }
 }
 

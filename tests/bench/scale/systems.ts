@@ -37,8 +37,8 @@ export abstract class System implements AsyncDisposable {
   readonly meters: NodeMeter[] = [];
   protected readonly owned = new AsyncDisposableStack();
 
-  /** Takes over `lan`, which needs a host for each node. */
-  constructor(readonly lan: TestLan) {
+  /** Takes over `lan`, which needs a host for each node. `metering` has the options of the meters. */
+  constructor(readonly lan: TestLan, private readonly metering: { isContained?: boolean } = {}) {
     this.owned.use(lan);
   }
 
@@ -47,7 +47,7 @@ export abstract class System implements AsyncDisposable {
     const have = this.meters.length,
       hosts = this.lan.hosts.slice(have, size),
       places = new Semaphore(JOINING);
-    this.meters.push(...hosts.map((host) => this.owned.use(NodeMeter.create(host))));
+    this.meters.push(...hosts.map((host) => this.owned.use(NodeMeter.create(host, this.metering))));
     const indexes = hosts.map((_, i) => have + i);
     for (const index of indexes.filter((index) => index < MANAGERS)) {
       await this.start(index);
@@ -130,6 +130,8 @@ export interface HypercoreOptions {
   flags?: readonly string[];
   /** Whether no agent joins, so that each is a cluster of its own. */
   staysApart?: boolean;
+  /** Whether the memory of each node can be limited; see {@linkcode NodeMeter.create}. */
+  isContained?: boolean;
 }
 
 /** Agents with default settings, also for the number of proxy workers. */
@@ -138,7 +140,7 @@ export class Hypercore extends System {
   #join?: Promise<string>;
 
   constructor(lan: TestLan, private readonly options: HypercoreOptions = {}) {
-    super(lan);
+    super(lan, options);
   }
 
   protected get dir(): string {
