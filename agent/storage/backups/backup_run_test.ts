@@ -82,7 +82,7 @@ async function scene() {
         open: () =>
           step("open").then(() => ({
             volume,
-            places: [],
+            places: [{ nodeId: "store", nodeName: "store" }],
             catalog: { backups: [], lost: [] },
             files: { async *list() {}, async remove() {} },
           })),

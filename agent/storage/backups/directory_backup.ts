@@ -79,10 +79,12 @@ interface Draft extends VolumeSource {
   /** When this preliminary backup was started, in milliseconds since the epoch. */
   beganMs: number;
   /**
-   * How long restic took, in milliseconds. Like the pause, this leaves out the wait for memory and restic's start, so
+   * How long restic took, in milliseconds. This leaves out the wait for memory and restic's start, so
    * that many small directories do not look like a slow one.
    */
   tookMs: number;
+  /** How long restic took to start, in milliseconds. The pause includes this if the directories must take turns. */
+  startMs: number;
 }
 
 /**
@@ -99,7 +101,8 @@ export async function backUpDirectories(
 ): Promise<string[]> {
   const { restic, destination, isUsed, signal } = options;
   const drafts = await draftUntilShort(sources, options);
-  if (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
+  const inTurnsMs = drafts.reduce((sum, { startMs }) => sum + startMs, durationOf(drafts));
+  if (isUsed && inTurnsMs > SHORT_PASS_MS) {
     for (const draft of drafts.toSorted((a, b) => b.tookMs - a.tookMs)) {
       if (await exists(overrunMark(draft, destination))) {
         throw new PauseTooLong(draft.volume, { isRepeated: true });
@@ -155,11 +158,19 @@ async function draftAll(
   // restic would miss them.
   for (const { dir } of sources) await syncFileSystem(`${dir}/data`, signal);
   for (const source of sources) {
+    using _reservation = await restic.processes.reserve({ signal });
     const calledMs = nowMs();
     let openedMs: number | undefined;
     const onIndexListed = (): void => void (openedMs ??= nowMs());
-    const parent = await backUpFiles(source, { restic, signal, isDraft: true, onIndexListed });
-    drafts.push({ ...source, parent, beganMs, tookMs: nowMs() - (openedMs ?? calledMs) });
+    const parent = await backUpFiles(source, {
+      restic,
+      signal,
+      isDraft: true,
+      isReserved: true,
+      onIndexListed,
+    });
+    openedMs ??= calledMs;
+    drafts.push({ ...source, parent, beganMs, startMs: openedMs - calledMs, tookMs: nowMs() - openedMs });
   }
   return drafts;
 }
