@@ -1,11 +1,14 @@
 import { docker, type Subject } from "../row.ts";
 
+/** As in Compose. By default the old replicas would stop only after the command. */
+const STOP_FIRST = "deploy: {update_config: {order: stop-first}}";
 /** Writes the project. Its services have the round's name in a variable. */
-const WRITE = `for each in $(seq "$N"); do echo "s$each: environment: {ROUND: $ID}"; done | project`;
+const WRITE =
+  `for each in $(seq "$N"); do echo "s$each: environment: {ROUND: $ID}, ${STOP_FIRST}"; done | project`;
 const RUNNING = "compose ps --quiet --status running | wc -l";
 const ALL_RUN = `same "$(${RUNNING})" "$N"`;
 const NONE_RUNS = `same "$(${RUNNING})" 0`;
-const ALL_ARE_NEW = `${ALL_RUN}; same "$(compose exec -T "s$N" printenv ROUND)" "$ID"`;
+const ALL_ARE_NEW = `${ALL_RUN}; same "$(compose exec -T "s$N" sh -c 'echo $ROUND')" "$ID"`;
 /** The start of a container is the time of its first process. */
 const STARTED = `compose exec -T "s$N" cut -d ' ' -f 22 /proc/1/stat`;
 const RESTART = {
