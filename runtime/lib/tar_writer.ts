@@ -4,20 +4,24 @@ import { concatBytes } from "./streams.ts";
 const ARCHIVE_CHUNK_BYTES = 256 << 10;
 
 /** An entry of a tar archive. A regular file has `size` and `data`. */
-interface TarEntry {
+export interface NewTarEntry {
   name: string;
-  type?: "directory" | "symlink";
+  type?: "file" | "directory" | "symlink";
   linkname?: string;
   uid?: number;
   gid?: number;
   mode?: number;
   mtime?: Date;
   size?: number;
+  /** Fields of an extended header, for values that do not fit into the plain one. */
+  pax?: Record<string, string | number>;
   data?: Uint8Array | AsyncIterable<Uint8Array>;
 }
 
 /** Yields a tar archive. Reads the entries only as fast as the archive is consumed. Throws if a file's data does not have its size. */
-export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8Array> {
+export async function* tarOf(
+  entries: Iterable<NewTarEntry> | AsyncIterable<NewTarEntry>,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   // @ts-types="@types/tar-stream"
   const { pack } = await import("tar-stream"); // imported on demand, because few applications send directories
   const archive = pack();
@@ -32,9 +36,12 @@ export async function* tarOf(entries: Iterable<TarEntry>): AsyncGenerator<Uint8A
     return concatBytes(parts.splice(0));
   };
   const ended = new Promise<Error | void>((resolve) => archive.on("end", resolve).on("error", resolve));
-  for (const { name, type, linkname, uid, gid, mode, size, mtime = new Date(0), data } of entries) {
+  for await (
+    const { name, type, linkname, uid, gid, mode, size, mtime = new Date(0), pax, data } of entries
+  ) {
     const { promise: added, resolve } = Promise.withResolvers<Error | null | undefined>();
-    const sink = archive.entry({ name, type, linkname, uid, gid, mode, size, mtime }, resolve);
+    const header = { name, type, linkname, uid, gid, mode, size, mtime, pax };
+    const sink = archive.entry(header, resolve);
     sink.on("error", resolve);
     if (data instanceof Uint8Array) sink.end(data);
     else if (data !== undefined) {

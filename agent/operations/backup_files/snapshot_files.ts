@@ -8,7 +8,7 @@
  * @module
  */
 import { posix } from "node:path";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
@@ -16,6 +16,11 @@ import { entryBytes, packEntries, type TarEntry, unpackEntries } from "./tar_ent
 
 /** Directory within a snapshot that contains the volume's files. */
 const DATA = "/data";
+/**
+ * restic writes each line, header and small file separately. A pause after a small chunk lets its pipe fill, so that
+ * the agent does not wake up for each write.
+ */
+const SMALL_CHUNK = { bytes: 8 << 10, pauseMs: 1 };
 const ARCHIVED_TYPES = ["file", "dir", "symlink"];
 /**
  * The setuid, setgid and sticky bits, each as a pair: the bit in Go's file modes (which restic prints), and
@@ -162,7 +167,11 @@ async function* outputOf(selection: Selection, command: readonly string[]): Asyn
   const writer = writable.getWriter();
   const left = new AbortController();
   using scope = new AbortScope([signal, left.signal]);
-  const ended = snapshot.read(args, { onStdout: (chunk) => writer.write(chunk), signal: scope.signal })
+  const onStdout = async (chunk: Uint8Array): Promise<void> => {
+    await writer.write(chunk);
+    if (chunk.length < SMALL_CHUNK.bytes) await sleep(SMALL_CHUNK.pauseMs);
+  };
+  const ended = snapshot.read(args, { onStdout, signal: scope.signal })
     .then(() => writer.close()).catch((error) => writer.abort(error));
   try {
     yield* readable;
