@@ -3,6 +3,8 @@ import { pipeline } from "node:stream/promises";
 import { createGunzip, createZstdDecompress } from "node:zlib";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
+import { SpentBuffers } from "../deno/spent_buffers.ts";
+import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 /** An entry of an image archive. */
@@ -12,8 +14,6 @@ export type ArchiveEntry =
 
 /** Maximum number of entries in an image archive. With more, the load fails. */
 export const MAX_ARCHIVE_ENTRIES = 100_000;
-/** Size of decompressed chunks, in bytes. With the default of 16 KiB, passing them on costs more than decompressing them. */
-const DECOMPRESSED_BYTES = 256 << 10;
 
 /**
  * Yields the files and links of a tar archive in the order of the archive, without writing them to disk. Detects compression with
@@ -29,13 +29,14 @@ export async function* readArchive(
   const bytes = Readable.from(chained(first, input), { objectMode: false });
   const tar = extract();
   const stages = startsWith(first, [0x1f, 0x8b])
-    ? [createGunzip({ chunkSize: DECOMPRESSED_BYTES }), tar]
+    ? [createGunzip({ chunkSize: CHUNK_BYTES }), tar]
     : startsWith(first, [0x28, 0xb5, 0x2f, 0xfd])
-    ? [createZstdDecompress({ chunkSize: DECOMPRESSED_BYTES }), tar]
+    ? [createZstdDecompress({ chunkSize: CHUNK_BYTES }), tar]
     : [tar];
   // The rejection can be ignored here, because the loop below gets the same error from the tar stream.
   const flow = pipeline([bytes, ...stages] as unknown as [Readable, NodeJS.WritableStream], { signal })
     .catch(() => undefined);
+  const spent = new SpentBuffers();
   let entries = 0;
   try {
     for await (const entry of tar) {
@@ -52,7 +53,7 @@ export async function* readArchive(
           kind: "file",
           path,
           size,
-          data: entryData(entry as unknown as AsyncIterable<Uint8Array>, signal),
+          data: entryData(entry as unknown as AsyncIterable<Uint8Array>, { spent, signal }),
         };
       } else if (type === "symlink" || type === "link") {
         const base = type === "symlink" ? path.split("/").slice(0, -1).join("/") : "";
@@ -75,10 +76,13 @@ export async function* readArchive(
 /** Yields the data of an entry and converts errors to RuntimeErrors. */
 async function* entryData(
   data: AsyncIterable<Uint8Array>,
-  signal: AbortSignal | undefined,
+  { spent, signal }: { spent: SpentBuffers; signal?: AbortSignal },
 ): AsyncIterable<Uint8Array> {
   try {
-    yield* data;
+    for await (const chunk of data) {
+      spent.add(chunk.length);
+      yield chunk;
+    }
   } catch (error) {
     throw archiveError(error, signal);
   }

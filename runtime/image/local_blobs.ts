@@ -1,15 +1,13 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { untilAborted } from "../lib/async.ts";
+import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { ingestKey } from "./content.ts";
 import { blobPath, contentRoot, ingestPath } from "./content_files.ts";
 import type { Descriptor } from "./manifest.ts";
 import { recordsOfVersion } from "./records.ts";
-
-/** Maximum number of bytes per read from a blob's file. */
-const READ_BYTES = 1 << 20;
 
 /** An open blob. Disposal closes it. */
 export interface OpenBlob extends Disposable {
@@ -109,7 +107,7 @@ export class LocalBlobs {
 async function* read(file: Deno.FsFile, offset: number): AsyncIterable<Uint8Array> {
   await file.seek(offset, Deno.SeekMode.Start);
   for (;;) {
-    const buffer = new Uint8Array(READ_BYTES);
+    const buffer = new Uint8Array(CHUNK_BYTES);
     const count = await file.read(buffer);
     if (count === null) return;
     yield buffer.subarray(0, count);
@@ -130,7 +128,7 @@ async function* follow(
   while (position < download.sizeBytes) {
     const { change, hasEnded, storedBytes = 0 } = download;
     while (position < storedBytes) {
-      const buffer = new Uint8Array(Math.min(READ_BYTES, storedBytes - position));
+      const buffer = new Uint8Array(Math.min(CHUNK_BYTES, storedBytes - position));
       const count = await file.read(buffer);
       if (count === null) return;
       position += count;

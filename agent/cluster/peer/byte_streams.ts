@@ -1,5 +1,6 @@
 import { randomBytes } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { SpentBuffers } from "../../../runtime/deno/spent_buffers.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
@@ -202,8 +203,10 @@ class AcceptedStream implements ByteStream {
 
   async send(data: AsyncIterable<Uint8Array>): Promise<void> {
     const socket = this.#socket;
+    const spent = new SpentBuffers();
     for await (const part of data) {
       if (socket.destroyed) return;
+      spent.add(part.length);
       if (!socket.write(part)) await drained(socket);
     }
   }
@@ -250,6 +253,7 @@ export async function* readAhead(conn: Pick<Deno.Conn, "read">): AsyncGenerator<
   let buffer = new Uint8Array(BUFFER_BYTES);
   let [start, end] = [0, 0];
   let isDone = false;
+  const spent = new SpentBuffers();
   let changed = Promise.withResolvers<void>();
   const change = () => {
     changed.resolve();
@@ -264,6 +268,7 @@ export async function* readAhead(conn: Pick<Deno.Conn, "read">): AsyncGenerator<
         }
         // Allocate a new buffer, because the consumer may still be using the old one.
         buffer = new Uint8Array(BUFFER_BYTES);
+        spent.add(BUFFER_BYTES);
         [start, end] = [0, 0];
       }
       const count = await conn.read(buffer.subarray(end)).catch(() => null); // A read error means that the connection was lost. Treat it as the end of the stream.

@@ -7,8 +7,9 @@ import { imageJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { parseImageRef } from "../../parse/values.ts";
 import { ProgressView } from "../../output/progress.ts";
-import { LOAD_CHUNK_BYTES, pushImage, sendImages } from "./send_images.ts";
+import { pushImage, sendImages } from "./send_images.ts";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import { inLargeChunks } from "../../../runtime/lib/chunks.ts";
 
 type ImageOptions = ClientOptions & { json?: true };
 
@@ -108,21 +109,10 @@ async function openArchive(file: string): Promise<{ source: AsyncIterable<Uint8A
       opened.close();
       throw new Error("it is a directory (make a tar of it)");
     }
-    return { source: contentOf(opened), ...(isFile && { size }) };
+    return { source: inLargeChunks(opened.readable, { fills: true }), ...(isFile && { size }) };
   } catch (error) {
     throw new CommandError(`Cannot load "${file}": ${(error as Error).message}`, exitCode.failed, {
       cause: error,
     });
-  }
-}
-
-/** Reads a file and closes it. The chunks are larger than those of `readable`, which saves CPU time in the client and the agent. */
-async function* contentOf(opened: Deno.FsFile): AsyncGenerator<Uint8Array> {
-  using file = opened;
-  for (;;) {
-    const buffer = new Uint8Array(LOAD_CHUNK_BYTES);
-    const count = await file.read(buffer);
-    if (count === null) return;
-    yield buffer.subarray(0, count);
   }
 }

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { pack } from "tar-stream";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { readArchive } from "../../../runtime/image/archive.ts";
+import { CHUNK_BYTES, inLargeChunks } from "../../../runtime/lib/chunks.ts";
 import type { Api } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
@@ -11,8 +12,6 @@ import type { Io } from "../../io.ts";
 import { formatBytes, printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
 
-/** Maximum size of an archive chunk in an upload, in bytes. */
-export const LOAD_CHUNK_BYTES = 1 << 20;
 /** Minimum interval between progress updates, in milliseconds. */
 const REDRAW_MS = 100;
 
@@ -60,8 +59,8 @@ export async function pushImage(
 async function* chunks(source: AsyncIterable<Uint8Array>, name: string | undefined) {
   if (name !== undefined) yield { name };
   for await (const data of source) {
-    for (let at = 0; at < data.length; at += LOAD_CHUNK_BYTES) {
-      yield { data: data.subarray(at, at + LOAD_CHUNK_BYTES) };
+    for (let at = 0; at < data.length; at += CHUNK_BYTES) {
+      yield { data: data.subarray(at, at + CHUNK_BYTES) };
     }
   }
 }
@@ -212,7 +211,7 @@ async function* output(
   }
   const errors = new Response(child.stderr).text();
   let hasOutput = false;
-  for await (const chunk of child.stdout) {
+  for await (const chunk of inLargeChunks(child.stdout, { fills: true })) {
     hasOutput = true;
     yield chunk;
   }
