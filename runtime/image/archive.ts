@@ -36,7 +36,8 @@ export async function* readArchive(
   // The rejection can be ignored here, because the loop below gets the same error from the tar stream.
   const flow = pipeline([bytes, ...stages] as unknown as [Readable, NodeJS.WritableStream], { signal })
     .catch(() => undefined);
-  const spent = new SpentBuffers();
+  // Decompression leaves buffers behind that the connection has not counted.
+  const spent = stages.length > 1 ? new SpentBuffers() : undefined;
   let entries = 0;
   try {
     for await (const entry of tar) {
@@ -76,11 +77,11 @@ export async function* readArchive(
 /** Yields the data of an entry and converts errors to RuntimeErrors. */
 async function* entryData(
   data: AsyncIterable<Uint8Array>,
-  { spent, signal }: { spent: SpentBuffers; signal?: AbortSignal },
+  { spent, signal }: { spent?: SpentBuffers; signal?: AbortSignal },
 ): AsyncIterable<Uint8Array> {
   try {
     for await (const chunk of data) {
-      spent.add(chunk.length);
+      spent?.add(chunk.length);
       yield chunk;
     }
   } catch (error) {
