@@ -75,8 +75,8 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
     await primary.unmount();
     assert.equal(await modeWith(["/uploads"]), "journaled");
     await a.mount([b], { dataMode: "by-inode" });
-    for (const path of ["/uploads/db.old", "/uploads/db.old/log"]) {
-      assert.ok(!await primary.areJournaled([path]));
+    for (const path of ["/uploads/db.old", "/uploads/db.old/log", "/uploads/db.old/missing"]) {
+      assert.ok(!await primary.areJournaled([path]), path);
     }
     await Deno.remove(`${a.data}/uploads/db.old`, { recursive: true });
     assert.ok(await primary.areJournaled(["/"]));

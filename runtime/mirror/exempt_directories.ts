@@ -16,7 +16,7 @@ import { type ForeignFile, OPENAT2, openRoot } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isPartOfMount } from "../managed_directories/programs.ts";
-import { isWithin } from "../volumes/names.ts";
+import { isWithin, overlap } from "../volumes/names.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
 import { run } from "./context.ts";
 import { JOURNAL_DATA_FLAG } from "./superblock.ts";
@@ -63,7 +63,7 @@ export class ExemptDirectories {
       if (file !== undefined && !await isJournaled(file)) return false;
     }
     const exempt = await this.#list(root);
-    return !paths.some((path) => exempt.some((each) => isWithin(each, posix.join("/", path))));
+    return !paths.some((path) => exempt.some((each) => overlap(each, posix.join("/", path))));
   }
 
   /** Creates an exempt directory with its parents, unless the path exists. Does nothing in an image without flags. */

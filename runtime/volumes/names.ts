@@ -140,6 +140,11 @@ export function isWithin(path: string, directory: string): boolean {
   return `${path}/`.startsWith(posix.join(directory, "/"));
 }
 
+/** Returns whether one of two paths is the other, or contains it. */
+export function overlap(first: string, second: string): boolean {
+  return isWithin(first, second) || isWithin(second, first);
+}
+
 /** Reports whether a path is within {@linkcode PUBLIC_PATHS}. */
 export function isPublicPath(path: string): boolean {
   return PUBLIC_PATHS.some((each) => isWithin(posix.normalize(path), each));

@@ -3,10 +3,10 @@ import { ConvertVolumesRequestSchema } from "../../../proto/gen/hypercore/v1/mir
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { isOfManagedDirectory, slotId } from "../../../runtime/volumes/generated_names.ts";
-import { ownerByName } from "../../../runtime/volumes/names.ts";
+import { overlap, ownerByName } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { overlap, writtenPaths } from "../../spec/home/written_paths.ts";
+import { writtenPaths } from "../../spec/home/written_paths.ts";
 import { writerCount } from "../../spec/service_groups.ts";
 import { dataModeFor, suffices } from "../../storage/mirrors/core/data_mode.ts";
 import { hasImage, minCopiesOf, overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";

@@ -7,7 +7,7 @@
 import { posix } from "node:path";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSurelyDatabase } from "../../../runtime/volumes/databases.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
+import { overlap } from "../../../runtime/volumes/names.ts";
 
 /** The paths in a volume to which services can write, each with a leading slash. */
 export interface WrittenPaths {
@@ -42,9 +42,4 @@ export function writtenPaths(
     (isOwn ? databases : others).add(path);
   }
   return { databases: [...databases].sort(), others: [...others].sort() };
-}
-
-/** Returns whether one of two paths is the other, or contains it. */
-export function overlap(first: string, second: string): boolean {
-  return isWithin(first, second) || isWithin(second, first);
 }
