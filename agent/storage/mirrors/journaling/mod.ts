@@ -4,6 +4,7 @@
  *
  * @module
  */
+
 import { posix } from "node:path";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
