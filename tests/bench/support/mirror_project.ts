@@ -48,7 +48,7 @@ export class MeasuredProject implements AsyncDisposable {
     project.#relay = await DelayRelay.start(second.host, { client: TestLan.address(0) });
     await Deno.writeTextFile(`${first.dir}/compose.yaml`, COMPOSE);
     const { code, out } = await first.terminal(`set -e; mount -t tmpfs -o mode=755 tmpfs /srv
-      mkdir /srv/shop; cp compose.yaml /srv/shop; cd /srv/shop
+      mkdir /srv/shop; cp ${first.dir}/compose.yaml /srv/shop; cd /srv/shop
       hypercore up --yes --copies 2 --min-copies 1 </dev/null`);
     if (code !== 0) throw new Error(`Cannot deploy the project: ${out}`);
     for (const { name, dataPath, dataPathReason } of await project.#volumes()) {
