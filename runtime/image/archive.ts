@@ -3,7 +3,6 @@ import { pipeline } from "node:stream/promises";
 import { createGunzip, createZstdDecompress } from "node:zlib";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
-import { SpentBuffers } from "../deno/spent_buffers.ts";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
@@ -36,8 +35,6 @@ export async function* readArchive(
   // The rejection can be ignored here, because the loop below gets the same error from the tar stream.
   const flow = pipeline([bytes, ...stages] as unknown as [Readable, NodeJS.WritableStream], { signal })
     .catch(() => undefined);
-  // Decompression leaves buffers behind that the connection has not counted.
-  const spent = stages.length > 1 ? new SpentBuffers() : undefined;
   let entries = 0;
   try {
     for await (const entry of tar) {
@@ -54,7 +51,7 @@ export async function* readArchive(
           kind: "file",
           path,
           size,
-          data: entryData(entry as unknown as AsyncIterable<Uint8Array>, { spent, signal }),
+          data: entryData(entry as unknown as AsyncIterable<Uint8Array>, signal),
         };
       } else if (type === "symlink" || type === "link") {
         const base = type === "symlink" ? path.split("/").slice(0, -1).join("/") : "";
@@ -77,13 +74,10 @@ export async function* readArchive(
 /** Yields the data of an entry and converts errors to RuntimeErrors. */
 async function* entryData(
   data: AsyncIterable<Uint8Array>,
-  { spent, signal }: { spent?: SpentBuffers; signal?: AbortSignal },
+  signal: AbortSignal | undefined,
 ): AsyncIterable<Uint8Array> {
   try {
-    for await (const chunk of data) {
-      spent?.add(chunk.length);
-      yield chunk;
-    }
+    yield* data;
   } catch (error) {
     throw archiveError(error, signal);
   }
