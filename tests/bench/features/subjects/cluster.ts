@@ -39,6 +39,13 @@ export const CLUSTER: Subject = {
       beside: BESIDE_COPY,
     },
     {
+      name: "drain",
+      prepare: `${FILLED}; cli move "$ID" --to n3`,
+      run: "cli node drain n3",
+      check: `cli node uncordon n3; cli list >"$OUT"; has "$ID.* n[12] "; ${sumIn('"$ID"')}; ${REMOVE}`,
+      beside: BESIDE_COPY,
+    },
+    {
       name: "volume-mirror",
       prepare: FILLED,
       run: 'cli volume set "$ID" --copies 2',

@@ -1,4 +1,4 @@
-import { docker, type Subject } from "../row.ts";
+import { control, docker, type Subject } from "../row.ts";
 
 const VARIABLES = "random $((N * 48)) | base64 --wrap=64 | nl -w1 -s= | sed s/^/V/ >variables";
 const SPAWN = 'cli spawn --name "$ID" --memory 64m --env-file variables "$IMAGE"';
@@ -46,6 +46,16 @@ export const CONTAINERS: Subject = {
       run: `api WorkloadService/ExecSync '{"id": "'$ID'", "args": ["env"]}'`,
       check: `has_many "$N" 'V[0-9]+='; ${REMOVE}`,
       beside: docker({ run: 'cli exec "$ID" env' }),
+    },
+    {
+      name: "schedule",
+      prepare: VARIABLES,
+      run: SPAWN.replace("spawn", "spawn --schedule @yearly"),
+      check: `cli list --all >"$OUT"; has "$ID"; ${REMOVE}`,
+      beside: control("`spawn --dry-run`", {
+        run: SPAWN.replace("spawn", "spawn --dry-run"),
+        check: "has n1",
+      }),
     },
     { name: "remove", prepare: EXISTS, run: REMOVE, check: '! cli inspect "$ID"', beside: docker() },
   ],

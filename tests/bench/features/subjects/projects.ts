@@ -2,9 +2,11 @@ import { docker, type Subject } from "../row.ts";
 
 /** As in Compose. By default the old replicas would stop only after the command. */
 const STOP_FIRST = "deploy: {update_config: {order: stop-first}}";
+/** A single check, without which each update would watch the new replicas for ten seconds. */
+const CHECK = "healthcheck: {test: [CMD, sh, -c, exit], interval: 1h, start_period: 1m, start_interval: 1s}";
 /** Writes the project. Its services have the round's name in a variable. */
 const WRITE =
-  `for each in $(seq "$N"); do echo "s$each: environment: {ROUND: $ID}, ${STOP_FIRST}"; done | project`;
+  `for each in $(seq "$N"); do echo "s$each: environment: {ROUND: $ID}, ${STOP_FIRST}, ${CHECK}"; done | project`;
 const RUNNING = "compose ps --quiet --status running | wc -l";
 const ALL_RUN = `same "$(${RUNNING})" "$N"`;
 const NONE_RUNS = `same "$(${RUNNING})" 0`;
@@ -54,8 +56,8 @@ export const PROJECTS: Subject = {
       name: "restart-button",
       via: "dashboard",
       ...RESTART,
-      run: `dashboard 'AppService/Restart?action' "$(json application "$SET")"`,
-      beside: docker({ run: "compose restart" }),
+      run: `dashboard 'AppService/Restart?action' "$(json application "$SET" service "s$N")"`,
+      beside: docker({ run: 'compose restart "s$N"' }),
     },
     { name: "stop", prepare: "up", run: "compose stop", check: NONE_RUNS, beside: docker() },
     { name: "start", prepare: "compose stop", run: "compose start", check: ALL_RUN, beside: docker() },
