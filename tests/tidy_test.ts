@@ -43,7 +43,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "proto",
     "agent/api/http/call_protocol.ts",
     "agent/rpc/warning_header.ts",
-    "agent/operations/loss/list/grouping.ts",
+    "agent/operations/check/list/grouping.ts",
   ],
   "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],
   "agent/cluster/records/core": ["gossip/random.ts"],
@@ -319,8 +319,8 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
       "cli/compose/mod.ts",
       // These only show the project, or take names from it.
       "cli/commands/apps/config.ts",
-      "cli/commands/lifecycle/down_images.ts",
-      "cli/commands/lifecycle/service_volumes.ts",
+      "cli/commands/apps/lifecycle/down_images.ts",
+      "cli/commands/apps/lifecycle/service_volumes.ts",
     ].sort(),
   );
 });

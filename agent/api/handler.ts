@@ -13,7 +13,7 @@ import { ConnectionCapacity } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { callName, type ClientApi } from "../rpc/access.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";

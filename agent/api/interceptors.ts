@@ -3,14 +3,14 @@ import { Code, ConnectError, createContextKey, type Interceptor } from "@connect
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
-import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { callName, type ClientApi, type MethodRule } from "../rpc/access.ts";
 import { seeEach } from "../rpc/first_message.ts";
 import { CLIENT, isAdmin, isRoot, type Principal } from "../rpc/principal.ts";
 import { allMessages, denied, type FieldRules, limitRequest } from "../rpc/scope.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 import { checkHostRole } from "../spec/host/host_privileges.ts";
-import { checkEntry, checkSpawn } from "../scheduling/apps/managed_directories/token_mounts.ts";
+import { checkEntry, checkSpawn } from "../apps/managed_directories/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
 

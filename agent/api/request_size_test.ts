@@ -3,7 +3,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { seededRandom } from "../../gossip/random.ts";
 import { DeployRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_SERVICES } from "../scheduling/apps/core/limits.ts";
+import { MAX_SERVICES } from "../apps/core/limits.ts";
 import { MAX_ENV_ENTRIES } from "../spec/container_options.ts";
 import { MAX_REQUEST_OBJECTS, MAX_REQUEST_VALUES } from "./call_limits.ts";
 import { countBinary, countJson } from "./request_size.ts";

@@ -1,6 +1,6 @@
 import type { IdentityProver } from "./peer/handshake/transcript.ts";
 import type { RecordAuthor, VerifyRecord } from "./records/signing.ts";
-import type { StateSigner, StateVerifier } from "./state/core/contract.ts";
+import type { StateSigner, StateVerifier } from "./core/contract.ts";
 
 /** What the cluster needs to sign and verify its messages. Implemented by `signaturesOf` in agent/trust/mod.ts. */
 export interface Signatures {

@@ -10,7 +10,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
-import type { OwnRoutes, RouteUpdate } from "../cluster/state/routing/route_set.ts";
+import type { OwnRoutes, RouteUpdate } from "../cluster/core/routing/route_set.ts";
 import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
 import { overlap } from "../spec/ports.ts";

@@ -1,12 +1,12 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { AppWatcher } from "../scheduling/apps/app_watcher.ts";
+import type { AppWatcher } from "../apps/app_watcher.ts";
 import type { Beacon } from "../trust/beacon/mod.ts";
 import type { ClusterEvents } from "../cluster/state/cluster_events.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
-import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import type { ClusterEffect, MachineProbe, ProxyProbe, RequestPlan } from "../cluster/state/core/contract.ts";
-import { MACHINE_PROBE_MS, WAN_PROXY_PROBE_MS } from "../cluster/state/core/limits.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { ClusterEffect, MachineProbe, ProxyProbe, RequestPlan } from "../cluster/core/contract.ts";
+import { MACHINE_PROBE_MS, WAN_PROXY_PROBE_MS } from "../cluster/core/limits.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { DurableState } from "../cluster/state/durable.ts";
 import { probePort } from "../cluster/state/machine_probe.ts";

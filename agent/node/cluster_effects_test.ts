@@ -3,8 +3,8 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { fake } from "../../tests/support/fake.ts";
-import { Rendezvous } from "../cluster/state/core/rendezvous.ts";
-import { spawnRequest } from "../cluster/state/core/testing.ts";
+import { Rendezvous } from "../cluster/core/rendezvous.ts";
+import { spawnRequest } from "../cluster/core/testing.ts";
 import { type LockRequest, Locks, type LocksOptions } from "../cluster/state/locks.ts";
 import { ClusterEffects, type ClusterEffectsOptions } from "./cluster_effects.ts";
 

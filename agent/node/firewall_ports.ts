@@ -3,8 +3,8 @@ import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { everyTick } from "../../runtime/lib/ticks.ts";
 import type { Network } from "../../runtime/network/mod.ts";
-import type { ClusterMember } from "../cluster/state/core/contract.ts";
-import { TAG } from "../cluster/state/core/tags.ts";
+import type { ClusterMember } from "../cluster/core/contract.ts";
+import { TAG } from "../cluster/core/tags.ts";
 import { type AgentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
 
 /** Maximum number of ports that the firewall blocks for containers. Further ports remain reachable. */

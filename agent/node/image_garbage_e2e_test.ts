@@ -7,7 +7,7 @@ import { fake } from "../../tests/support/fake.ts";
 import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageGarbage, type ImageGarbageOptions } from "../storage/images/image_garbage.ts";
-import { requiredImages } from "../scheduling/in_use.ts";
+import { requiredImages } from "../apps/in_use.ts";
 
 Deno.test("a nearly full node keeps only images of workloads, schedules, rollbacks and archives", async () => {
   await using registry = await startRegistry();

@@ -1,7 +1,7 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
-import { membersBelow, SEALED_LABELS_LEVEL } from "../cluster/state/core/upgrades.ts";
+import { membersBelow, SEALED_LABELS_LEVEL } from "../cluster/core/upgrades.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { LabelKey, Releases } from "./label_key.ts";
 

@@ -3,7 +3,7 @@ import { removeAll } from "../../runtime/lib/files.ts";
 import { silentLog as log } from "../../runtime/lib/log.ts";
 import { fake } from "../../tests/support/fake.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
-import { TAG } from "../cluster/state/core/tags.ts";
+import { TAG } from "../cluster/core/tags.ts";
 import { checkDataFormat, markDataFormat, readDataFormat } from "./data_format.ts";
 import { releasesOf } from "./label_conversion.ts";
 import { LABEL_KEY_FILE, LabelKey, type Releases } from "./label_key.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Registry } from "prom-client";
 import { fake } from "../../tests/support/fake.ts";
-import { Bench, local, START_MS, workload } from "../cluster/state/core/testing.ts";
+import { Bench, local, START_MS, workload } from "../cluster/core/testing.ts";
 import { addClusterMetrics, type Cluster } from "../cluster/state/mod.ts";
 import { Counters, sumStats } from "../proxy/telemetry/counters.ts";
 import { addRequestMetrics, proxyText } from "./metrics.ts";

@@ -17,7 +17,7 @@ import { blockManagedDirectories } from "../../runtime/managed_directories/trans
 import { formerCtimesOf } from "../../runtime/managed_directories/write_block.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
-import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { ServiceDependencies, ServiceGroups, VolumeWriters } from "../spec/service_groups.ts";
 import type { NodeContext } from "../subsystem.ts";

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { isAboutToMeet, type ServiceDependency } from "../cluster/state/core/liveness/dependency_wait.ts";
+import { isAboutToMeet, type ServiceDependency } from "../cluster/core/liveness/dependency_wait.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
 import type { Workload } from "./workload.ts";
 

@@ -9,7 +9,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
-import type { OwnRoutes, RouteUpdate } from "../cluster/state/routing/route_set.ts";
+import type { OwnRoutes, RouteUpdate } from "../cluster/core/routing/route_set.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
@@ -34,7 +34,7 @@ import { StartFailures } from "./start_failures.ts";
 import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { Allowlist } from "../../runtime/allowlist.ts";
-import type { Condition } from "../cluster/state/core/liveness/conditions.ts";
+import type { Condition } from "../cluster/core/liveness/conditions.ts";
 
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { conditionRefusal, startsNothing } from "../cluster/state/core/liveness/conditions.ts";
+import { conditionRefusal, startsNothing } from "../cluster/core/liveness/conditions.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";

@@ -9,7 +9,7 @@ import type { DiskWatchOptions } from "./disk_watch.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
-import { impairmentOf } from "../cluster/state/core/liveness/impairment.ts";
+import { impairmentOf } from "../cluster/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";

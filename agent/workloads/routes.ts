@@ -3,7 +3,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { Tally } from "../../runtime/lib/tally.ts";
-import type { OwnRoute, PortTable, Publisher, RouteUpdate } from "../cluster/state/routing/route_set.ts";
+import type { OwnRoute, PortTable, Publisher, RouteUpdate } from "../cluster/core/routing/route_set.ts";
 import { HTTPS_PORT, PLAIN_HTTP_PORT, type PortFailure, type Proxy, type RelayTable } from "../proxy/mod.ts";
 import { hostPortsOf } from "../proxy/routing/route_groups.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";

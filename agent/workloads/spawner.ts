@@ -39,7 +39,7 @@ import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 import { parseContainerOptions } from "../spec/container_options.ts";
-import { conditionRefusal } from "../cluster/state/core/liveness/conditions.ts";
+import { conditionRefusal } from "../cluster/core/liveness/conditions.ts";
 
 /** Options for starting a workload, for example to reschedule it after its node has failed. */
 export interface WorkloadStart {

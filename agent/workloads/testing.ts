@@ -8,7 +8,7 @@ import {
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type { SleepGate } from "../../runtime/network/sleep/mod.ts";
-import { withoutCluster } from "../cluster/state/routing/route_set.ts";
+import { withoutCluster } from "../cluster/core/routing/route_set.ts";
 import type {
   DomainCertificate,
   PortFailure,

@@ -13,15 +13,15 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
     names: ["apps", "build", "checkout", "config", "deploy", "ls", "pull", "rollback", "scale", "update"],
     load: async () => (await import("./apps/mod.ts")).addAppCommands,
   },
-  { names: ["stop"], load: async () => (await import("./lifecycle/mod.ts")).addStopCommand },
+  { names: ["stop"], load: async () => (await import("./apps/lifecycle/mod.ts")).addStopCommand },
   {
     names: ["down", "kill", "remove", "restart", "rm", "start"],
-    load: async () => (await import("./lifecycle/mod.ts")).addLifecycleCommands,
+    load: async () => (await import("./apps/lifecycle/mod.ts")).addLifecycleCommands,
   },
   { names: ["backup"], load: async () => (await import("./backup/mod.ts")).addBackupCommands },
   {
     names: ["check", "dashboard", "gossip", "move"],
-    load: async () => (await import("./cluster/mod.ts")).addClusterCommands,
+    load: async () => (await import("./node/mod.ts")).addClusterCommands,
   },
   { names: ["image"], load: async () => (await import("./images/mod.ts")).addImageCommands },
   { names: ["policy"], load: async () => (await import("./policy/mod.ts")).addPolicyCommands },

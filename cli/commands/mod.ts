@@ -10,7 +10,7 @@ import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";
 import { addAgentCommand } from "./agent/mod.ts";
 import { addAppCommands } from "./apps/mod.ts";
-import { addClusterCommands } from "./cluster/mod.ts";
+import { addClusterCommands } from "./node/mod.ts";
 import { addContextCommands } from "./contexts/mod.ts";
 import { addImageCommands } from "./images/mod.ts";
 import { addInstallCommands } from "./install/mod.ts";
@@ -31,7 +31,7 @@ import { versionInfo, versionText } from "../version.ts";
 import { addVolumeCommands } from "./volumes/mod.ts";
 import { addWebhookCommands } from "./webhook/mod.ts";
 import { emptyProgram } from "./program.ts";
-import { addLifecycleCommands, addStopCommand } from "./lifecycle/mod.ts";
+import { addLifecycleCommands, addStopCommand } from "./apps/lifecycle/mod.ts";
 import { addSpellings } from "./spellings.ts";
 
 /** Creates the command tree of `hypercore`. The code of each command is imported lazily. `finish` receives the exit code. */

@@ -6,10 +6,10 @@ export const SIMPLE_GROUPS: readonly CommandGroup[] = [
     names: ["attach", "cp", "extend", "inspect", "port-forward", "stats"],
     load: async () => (await import("./workloads/running.ts")).addRunningWorkloadCommands,
   },
-  { names: ["events"], load: async () => (await import("./cluster/listing.ts")).addEvents },
+  { names: ["events"], load: async () => (await import("./node/listing.ts")).addEvents },
   {
     names: ["node list", "node ls"],
-    load: async () => (await import("./cluster/listing.ts")).addNodeListing,
+    load: async () => (await import("./node/listing.ts")).addNodeListing,
   },
   {
     names: ["image list", "image ls"],

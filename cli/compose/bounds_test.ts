@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_CONTENT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENT_BYTES } from "../../agent/apps/core/limits.ts";
 import { MAX_DEPTH, MAX_FILE_BYTES, MAX_VALUES } from "./limits.ts";
 import { errorOf, readFiles } from "./testing.ts";
 

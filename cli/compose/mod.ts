@@ -6,7 +6,7 @@
  */
 
 import { create } from "@bufbuild/protobuf";
-import { MAX_SERVICES } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/storage/images/built_images.ts";
 import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";

@@ -5,7 +5,7 @@
 
 import { relative, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { MAX_PROJECT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_PROJECT_BYTES } from "../../agent/apps/core/limits.ts";
 import { overlaps } from "../../agent/spec/directories.ts";
 import { isWithin } from "../../agent/spec/mounts.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";

@@ -7,8 +7,8 @@
 import type { CheckResponse, Finding } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { countOf } from "../../runtime/lib/wording/amounts.ts";
 import { groupSimilar } from "../../runtime/lib/wording/repeats.ts";
-import { type Cause, causesOf, sharedOf, worstStatus } from "../../agent/operations/loss/list/grouping.ts";
-import { statementOf } from "../../agent/operations/loss/list/sentences.ts";
+import { type Cause, causesOf, sharedOf, worstStatus } from "../../agent/operations/check/list/grouping.ts";
+import { statementOf } from "../../agent/operations/check/list/sentences.ts";
 import { printable } from "./mod.ts";
 
 /**

@@ -1,9 +1,9 @@
 import { create } from "@bufbuild/protobuf";
-import { LiveAppsView } from "../../agent/scheduling/apps/app_controller.ts";
-import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
-import { BY_CLUSTER } from "../../agent/scheduling/apps/home_node/token_changes.ts";
-import { AppsCore } from "../../agent/scheduling/apps/core/apps_core.ts";
-import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
+import { LiveAppsView } from "../../agent/apps/app_controller.ts";
+import { AppStore } from "../../agent/apps/app_store.ts";
+import { BY_CLUSTER } from "../../agent/apps/home_node/token_changes.ts";
+import { AppsCore } from "../../agent/apps/core/apps_core.ts";
+import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { memoryStore } from "../../agent/cluster/records/testing.ts";
 import {

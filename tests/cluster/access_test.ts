@@ -3,7 +3,7 @@ import { create, type DescMessage, fromBinary, type MessageInitShape, toBinary }
 import { accessTable } from "../../agent/api/interceptors.ts";
 import { tokenScope } from "../../agent/api/scope.ts";
 import { allMethods } from "../../agent/api/testing/methods.ts";
-import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../agent/cluster/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
 import {

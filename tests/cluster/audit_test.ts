@@ -4,7 +4,7 @@ import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-no
 import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
-import { local, workload } from "../../agent/cluster/state/core/testing.ts";
+import { local, workload } from "../../agent/cluster/core/testing.ts";
 import { until } from "../support/until.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { MAX_PROJECT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_PROJECT_BYTES } from "../../agent/apps/core/limits.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";

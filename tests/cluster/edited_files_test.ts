@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
-import { MAX_CONTENT_BYTES } from "../../agent/scheduling/apps/core/limits.ts";
+import { AppStore } from "../../agent/apps/app_store.ts";
+import { MAX_CONTENT_BYTES } from "../../agent/apps/core/limits.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { NodeIdentity } from "../../agent/trust/beacon/identity.ts";
 import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/trust/beacon/testing.ts";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import { TAG } from "../../agent/cluster/core/tags.ts";
 import { PeerClients } from "../../agent/cluster/peer/client.ts";
 import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/cluster/peer/handshake/peer_keys.ts";

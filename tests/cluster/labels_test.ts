@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ANN } from "../../agent/proxy/testing/users.ts";
-import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
-import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/scheduling/apps/core/limits.ts";
+import { AppStore } from "../../agent/apps/app_store.ts";
+import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
 import { copiedVariables } from "../../agent/spec/docker/routing_variables.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";

@@ -8,13 +8,13 @@ import {
 } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
 import type { Notifier } from "../../agent/operations/alerts/notifier.ts";
-import type { ImageUpdates } from "../../agent/scheduling/apps/image_updates.ts";
+import type { ImageUpdates } from "../../agent/apps/image_updates.ts";
 import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { DOMAIN_NETWORK } from "../../agent/network/certificates/domain_check.ts";
 import { USER_EVENT_LIMIT } from "../../agent/cluster/state/serf_member.ts";
 import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
-import type { ClusterCalls } from "../../agent/scheduling/forwarding/cluster_calls.ts";
+import type { ClusterCalls } from "../../agent/calls/cluster_calls.ts";
 import type { Images } from "../../agent/storage/images/images.ts";
 import { ClusterSecrets, newSecret } from "../../agent/cluster/members/cluster_secrets.ts";
 import { openKeys } from "../../agent/node/keys.ts";

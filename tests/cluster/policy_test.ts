@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { encodeFragments } from "../../agent/cluster/state/core/broadcast/upstream_states.ts";
-import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
+import { encodeFragments } from "../../agent/cluster/core/broadcast/upstream_states.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
 import {
   BeaconMetadataSchema,

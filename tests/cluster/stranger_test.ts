@@ -9,7 +9,7 @@ import { encodePushPull } from "../../gossip/codec/push_pull.ts";
 import { encodeQuery, encodeUserEvent } from "../../gossip/codec/serf_messages.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import { ClusterEvent, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { encodeFragments } from "../../agent/cluster/state/core/broadcast/upstream_states.ts";
+import { encodeFragments } from "../../agent/cluster/core/broadcast/upstream_states.ts";
 import { encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
 import { exportedBinding, peerCertificate } from "../../agent/cluster/peer/handshake/transcript.ts";
 import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";

@@ -9,17 +9,17 @@ import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v
 import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
 import { IdentitySigner } from "../../agent/trust/beacon/signatures.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
-import { encodeFragments } from "../../agent/cluster/state/core/broadcast/upstream_states.ts";
-import { OwnState } from "../../agent/cluster/state/core/broadcast/own_state.ts";
+import { encodeFragments } from "../../agent/cluster/core/broadcast/upstream_states.ts";
+import { OwnState } from "../../agent/cluster/core/broadcast/own_state.ts";
 import {
   headerDigest,
   rootHash,
   signedBytes,
   stateRoot,
   workloadDigest,
-} from "../../agent/cluster/state/core/broadcast/state_digest.ts";
-import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/state/core/tags.ts";
-import { local, workload } from "../../agent/cluster/state/core/testing.ts";
+} from "../../agent/cluster/core/broadcast/state_digest.ts";
+import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
+import { local, workload } from "../../agent/cluster/core/testing.ts";
 import { joinAs, startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 

@@ -1,6 +1,6 @@
 /** Takes the screenshots in docs/images/ of a cluster with simulated load: `deno task screenshots`. */
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import { TAG } from "../../agent/cluster/core/tags.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";

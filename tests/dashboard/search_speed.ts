@@ -1,5 +1,5 @@
 /** Measures a node's search of a full log: deno run -A --no-check tests/dashboard/search_speed.ts [MIB] */
-import { LogScanner } from "../../agent/scheduling/logs/scan.ts";
+import { LogScanner } from "../../agent/operations/logs/scan.ts";
 import { LogFile } from "../../runtime/io/log_file.ts";
 import { readDatedLog } from "../../runtime/io/log_reader.ts";
 

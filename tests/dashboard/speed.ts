@@ -4,7 +4,7 @@
  * With a URL as its argument, measures how soon the dashboard of a running agent appears.
  */
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import type { ListedInstance, NodeSummary } from "../../agent/cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../agent/cluster/core/reads.ts";
 import { startNodes } from "../cluster/nodes.ts";
 import { PeerNetwork } from "../../agent/cluster/peer/mod.ts";
 import {

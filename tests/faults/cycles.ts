@@ -1,5 +1,5 @@
 import { parseArgs } from "node:util";
-import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
+import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
 import { MAX_PREPARED } from "../../runtime/network/prepared_networks.ts";
 import { measureInside, startBenchAgent } from "../bench/support/agent.ts";
 import type { LiveAgent } from "../e2e/support/live_agent.ts";

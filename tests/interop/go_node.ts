@@ -1,7 +1,7 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { encodeFragments } from "../../agent/cluster/state/core/broadcast/upstream_states.ts";
-import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
+import { encodeFragments } from "../../agent/cluster/core/broadcast/upstream_states.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { joinAs, type TestNode } from "../cluster/nodes.ts";
 import type { Query, Serf } from "../../gossip/mod.ts";

@@ -8,7 +8,7 @@ import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { MAX_MESSAGE_BYTES, MAX_REQUEST_OBJECTS, MAX_REQUEST_VALUES } from "../../agent/api/call_limits.ts";
 import { MAX_BODY_BYTES } from "../../agent/api/http/mod.ts";
 import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
-import * as apps from "../../agent/scheduling/apps/core/limits.ts";
+import * as apps from "../../agent/apps/core/limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../agent/spec/backup_plan.ts";
 import { MAX_REPLICAS } from "../../agent/spec/limits.ts";
 import * as compose from "../../cli/compose/limits.ts";

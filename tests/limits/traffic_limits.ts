@@ -5,7 +5,7 @@ import { MAX_CONTAINER_DNS_CONNECTIONS, MAX_CONTAINER_QUERIES } from "../../agen
 import { MAX_QUERY_RATE } from "../../agent/proxy/dns/query_pacer.ts";
 import { DEFAULT_LIMITS } from "../../agent/proxy/limits.ts";
 import { MAX_UDP_CLIENTS } from "../../agent/proxy/relay/udp_ports.ts";
-import { MAX_LOG_NAMES } from "../../agent/scheduling/logs/selection.ts";
+import { MAX_LOG_NAMES } from "../../agent/operations/logs/selection.ts";
 import { MAX_SEARCH_LENGTH } from "../../runtime/lib/wording/log_text.ts";
 import { MAX_QUERY_PACKETS } from "../../runtime/network/egress/packet_rates.ts";
 import type { Limit } from "./limit.ts";

@@ -4,7 +4,7 @@ import { MAX_BACKUP_SECONDS, MAX_BACKUP_STORES, MAX_KEPT_BACKUPS } from "../../a
 import * as options from "../../agent/spec/container_options.ts";
 import * as spec from "../../agent/spec/limits.ts";
 import { MAX_COPIES, MAX_VOLUME_BYTES } from "../../agent/spec/mounts.ts";
-import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/scheduling/apps/core/limits.ts";
+import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/apps/core/limits.ts";
 import { MAX_SECCOMP_BYTES } from "../../runtime/oci/seccomp_profile.ts";
 import { MAX_MOUNTS } from "../../runtime/volumes/names.ts";
 import { deployments, type Input, type Limit, service, times, workloads } from "./limit.ts";

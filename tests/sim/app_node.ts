@@ -1,11 +1,11 @@
 import { create } from "@bufbuild/protobuf";
-import { type AppEffect, AppsCore, type AppsView } from "../../agent/scheduling/apps/core/apps_core.ts";
-import { releasesOf } from "../../agent/scheduling/apps/core/releases.ts";
-import type { AppStep } from "../../agent/scheduling/apps/core/situation.ts";
-import { isHealthy, isRunning } from "../../agent/cluster/state/core/instances.ts";
-import { Serving } from "../../agent/cluster/state/core/routing/service_plan.ts";
-import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
-import { numberOf, revisionKey } from "../../agent/cluster/state/core/revision_key.ts";
+import { type AppEffect, AppsCore, type AppsView } from "../../agent/apps/core/apps_core.ts";
+import { releasesOf } from "../../agent/apps/core/releases.ts";
+import type { AppStep } from "../../agent/apps/core/situation.ts";
+import { isHealthy, isRunning } from "../../agent/cluster/core/instances.ts";
+import { Serving } from "../../agent/cluster/core/routing/service_plan.ts";
+import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
+import { numberOf, revisionKey } from "../../agent/cluster/core/revision_key.ts";
 import {
   chooseByDirectories,
   type DirectoryUse,

@@ -1,11 +1,11 @@
 import { create } from "@bufbuild/protobuf";
 import { CapacitySchema, type Offer } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { ClusterCore } from "../../agent/cluster/state/core/cluster_core.ts";
-import type { ClusterCoreOptions } from "../../agent/cluster/state/core/context.ts";
+import { ClusterCore } from "../../agent/cluster/core/cluster_core.ts";
+import type { ClusterCoreOptions } from "../../agent/cluster/core/context.ts";
 import { OfferRanking } from "../../agent/scheduling/placement/offer_ranking.ts";
-import type { ClusterEffect, LocalState } from "../../agent/cluster/state/core/contract.ts";
-import { PROTOCOL_VERSION, TAG } from "../../agent/cluster/state/core/tags.ts";
+import type { ClusterEffect, LocalState } from "../../agent/cluster/core/contract.ts";
+import { PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
 import type { SerfEvent } from "../../gossip/serf/events.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { MemberList } from "./cluster_members.ts";

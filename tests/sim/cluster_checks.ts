@@ -1,9 +1,4 @@
-import {
-  MAX_FETCHES,
-  MAX_RESCHEDULES,
-  MAX_STATES,
-  MAX_TOMBSTONES,
-} from "../../agent/cluster/state/core/limits.ts";
+import { MAX_FETCHES, MAX_RESCHEDULES, MAX_STATES, MAX_TOMBSTONES } from "../../agent/cluster/core/limits.ts";
 import type { SimAgent } from "./cluster_agent.ts";
 import type { ClusterWorld } from "./cluster_world.ts";
 import { Violation } from "./checks.ts";

@@ -1,5 +1,5 @@
-import type { ClusterMember } from "../../agent/cluster/state/core/contract.ts";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import type { ClusterMember } from "../../agent/cluster/core/contract.ts";
+import { TAG } from "../../agent/cluster/core/tags.ts";
 import type { AliveRecord } from "../../gossip/codec/alive_cache.ts";
 import { type Member, MemberStatus } from "../../gossip/serf/member.ts";
 import type { Members } from "../../gossip/serf/members.ts";

@@ -1,9 +1,9 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { ClusterCore } from "../../agent/cluster/state/core/cluster_core.ts";
-import type { ClusterMember, LocalState } from "../../agent/cluster/state/core/contract.ts";
-import { OwnState } from "../../agent/cluster/state/core/broadcast/own_state.ts";
-import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
-import { SharedRequests } from "../../agent/cluster/state/core/testing.ts";
+import { ClusterCore } from "../../agent/cluster/core/cluster_core.ts";
+import type { ClusterMember, LocalState } from "../../agent/cluster/core/contract.ts";
+import { OwnState } from "../../agent/cluster/core/broadcast/own_state.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
+import { SharedRequests } from "../../agent/cluster/core/testing.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {
   CapacitySchema,

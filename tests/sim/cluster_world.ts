@@ -1,9 +1,9 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { clusterEventSubject } from "../../agent/cluster/state/core/broadcast/state_broadcaster.ts";
-import type { Derive, MachineProbe } from "../../agent/cluster/state/core/contract.ts";
-import { MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/state/core/limits.ts";
-import { SENT_TO_ALL, TRANSIENT_EVENTS } from "../../agent/cluster/state/core/tags.ts";
-import { SharedRequests } from "../../agent/cluster/state/core/testing.ts";
+import { clusterEventSubject } from "../../agent/cluster/core/broadcast/state_broadcaster.ts";
+import type { Derive, MachineProbe } from "../../agent/cluster/core/contract.ts";
+import { MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
+import { SENT_TO_ALL, TRANSIENT_EVENTS } from "../../agent/cluster/core/tags.ts";
+import { SharedRequests } from "../../agent/cluster/core/testing.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
 import { MemberStatus } from "../../gossip/serf/member.ts";

@@ -1,4 +1,4 @@
-import type { Derive } from "../../agent/cluster/state/core/contract.ts";
+import type { Derive } from "../../agent/cluster/core/contract.ts";
 
 type Base = Parameters<Derive>[1];
 

@@ -1,8 +1,8 @@
 import { create } from "@bufbuild/protobuf";
-import type { Derive, LocalState } from "../../agent/cluster/state/core/contract.ts";
-import { HEARTBEAT_MS } from "../../agent/cluster/state/core/limits.ts";
-import { quietPaceOf } from "../../agent/cluster/state/core/broadcast/own_state.ts";
-import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import type { Derive, LocalState } from "../../agent/cluster/core/contract.ts";
+import { HEARTBEAT_MS } from "../../agent/cluster/core/limits.ts";
+import { quietPaceOf } from "../../agent/cluster/core/broadcast/own_state.ts";
+import { TAG } from "../../agent/cluster/core/tags.ts";
 import { MAX_SHARED_OBSERVATIONS } from "../../agent/trust/beacon/reputation.ts";
 import { pushPullScale } from "../../gossip/memberlist/exchanges.ts";
 import { seededRandom } from "../../gossip/random.ts";

@@ -1,5 +1,5 @@
 // The shipping cores of the way in, on a simulated LAN with a client, a delayed gossip and a slow name server.
-import type { ServedPort } from "../../agent/cluster/state/routing/route_set.ts";
+import type { ServedPort } from "../../agent/cluster/core/routing/route_set.ts";
 import { AddressCore, type AddressEffect } from "../../agent/network/ingress/core/address_core.ts";
 import { affinityOf, awaitsService } from "../../agent/network/ingress/core/affinity.ts";
 import { CommandCore } from "../../agent/network/ingress/core/command_core.ts";

@@ -6,8 +6,8 @@ import {
 } from "../../agent/scheduling/placement/offer_ranking.ts";
 import { Round } from "../../agent/scheduling/placement/round.ts";
 import { MORE_WORKLOADS, WorkloadCounts } from "../../agent/scheduling/placement/workload_counts.ts";
-import { member } from "../../agent/cluster/state/core/testing.ts";
-import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
+import { member } from "../../agent/cluster/core/testing.ts";
+import { GOSSIP } from "../../agent/cluster/core/tags.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {

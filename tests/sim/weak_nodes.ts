@@ -6,8 +6,8 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
-import { Rescheduler } from "../../agent/cluster/state/core/failover/reschedule.ts";
+import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
+import { Rescheduler } from "../../agent/cluster/core/failover/reschedule.ts";
 import { LockTable } from "../../agent/cluster/state/locks.ts";
 import { TakeoverQueue } from "../../agent/storage/mirrors/core/takeover_queue.ts";
 import { seededRandom } from "../../gossip/random.ts";

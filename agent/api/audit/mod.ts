@@ -15,7 +15,7 @@ import {
   ReadAuditResponseSchema,
 } from "../../../proto/gen/hypercore/v1/audit_pb.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";

@@ -5,7 +5,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
-import type { FileCall, SingleFiles } from "../../scheduling/forwarding/single_files.ts";
+import type { FileCall, SingleFiles } from "../../calls/single_files.ts";
 import { HttpError } from "./http_error.ts";
 
 /**

@@ -4,7 +4,7 @@ import type { TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
-import { membersBelow } from "../../cluster/state/core/upgrades.ts";
+import { membersBelow } from "../../cluster/core/upgrades.ts";
 import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
 import type { ClientApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";

@@ -16,9 +16,9 @@ import {
 } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
-import { AppStore } from "../../scheduling/apps/app_store.ts";
-import type { ListedInstance } from "../state/core/reads.ts";
-import { secretUsers } from "../../scheduling/in_use.ts";
+import { AppStore } from "../../apps/app_store.ts";
+import type { ListedInstance } from "../core/reads.ts";
+import { secretUsers } from "../../apps/in_use.ts";
 import { memoryStore } from "../records/testing.ts";
 import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
 import { openSecrets } from "./mod.ts";

@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { EventFanout } from "../../../runtime/lib/channel.ts";
-import type { WorkloadChange } from "./core/workload_change.ts";
+import type { WorkloadChange } from "../core/workload_change.ts";
 
 /** A cluster event, with the name of the node that it concerns. */
 export type ClusterEventInit = MessageInitShape<typeof ClusterEventSchema>;

@@ -3,8 +3,8 @@ import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { ClusterView, type ClusterViewOptions, findReplica, suggestedNames } from "./cluster_view.ts";
-import type { ListedInstance } from "./core/reads.ts";
-import { spawnRequest, workload } from "./core/testing.ts";
+import type { ListedInstance } from "../core/reads.ts";
+import { spawnRequest, workload } from "../core/testing.ts";
 
 function replica(name: string, state: Omit<Partial<WorkloadState>, "$typeName"> = {}): ListedInstance {
   const [, application, service, slot] = /^(.*)\/(.*)\.(.*)$/.exec(name)!;

@@ -1,7 +1,7 @@
 import { compileRegExp } from "../../../gossip/regexp.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "./core/limits.ts";
-import { TAG } from "./core/tags.ts";
+import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "../core/limits.ts";
+import { TAG } from "../core/tags.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 /** Properties of a node that constraints refer to. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { brokenConstraint, parseConstraints } from "./constraints.ts";
-import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "./core/limits.ts";
+import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "../core/limits.ts";
 
 const facts = { id: "id-1", name: "alpha", tags: { zone: "west", arch: "arm64", empty: "" } };
 

@@ -1,6 +1,6 @@
 import type { Changes } from "../../../runtime/lib/changes.ts";
-import type { ClusterCore } from "./core/cluster_core.ts";
-import type { ClusterEffect } from "./core/contract.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import type { ClusterEffect } from "../core/contract.ts";
 
 /** Maximum delay before the next tick, in milliseconds. Limits how long the core stalls after the system clock was set back. */
 const MAX_SLEEP_MS = 5_000;

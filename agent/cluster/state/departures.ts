@@ -2,8 +2,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { LEFT_PREFIX } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
-import type { ClusterCore } from "./core/cluster_core.ts";
-import type { StoredRequests } from "./core/contract.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import type { StoredRequests } from "../core/contract.ts";
 import type { SerfMember } from "./serf_member.ts";
 
 /**

@@ -2,8 +2,8 @@ import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { LockRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
-import type { ClusterCore } from "./core/cluster_core.ts";
-import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import { MAX_LOCKS, RELEASED_LOCK_MS } from "../core/limits.ts";
 import type { StateFetcher } from "./state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
+import { MAX_LOCKS, RELEASED_LOCK_MS } from "../core/limits.ts";
 import { type LockAnswer, type LockRequest, Locks, type LocksOptions, LockTable } from "./locks.ts";
 
 const HELD = { granted: false, holder: "other", nodeId: "" };

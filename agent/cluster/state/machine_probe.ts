@@ -1,7 +1,7 @@
 import net from "node:net";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import type { HostPort } from "../../config.ts";
-import { MACHINE_RETRY_MS } from "./core/limits.ts";
+import { MACHINE_RETRY_MS } from "../core/limits.ts";
 
 /** Error codes of connect(2) if the target machine is powered off or disconnected. */
 const SILENCE = ["EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ETIMEDOUT"];

@@ -14,9 +14,9 @@ import { LEFT_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from ".
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
-import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./core/contract.ts";
-import type { ServiceDependency } from "./core/liveness/dependency_wait.ts";
-import { publishedWorkload } from "./core/broadcast/published_workload.ts";
+import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "../core/contract.ts";
+import type { ServiceDependency } from "../core/liveness/dependency_wait.ts";
+import { publishedWorkload } from "../core/broadcast/published_workload.ts";
 
 /** Last segment of the key of the record that marks a node's agent as stopped gracefully. */
 const LEFT = "left";

@@ -3,7 +3,7 @@ import { toJsonString } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { memoryStore } from "../records/testing.ts";
-import { spawnRequest, workload } from "./core/testing.ts";
+import { spawnRequest, workload } from "../core/testing.ts";
 import { RequestRecords } from "./request_records.ts";
 
 const SECRET = "s3cret";

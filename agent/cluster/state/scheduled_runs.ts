@@ -1,5 +1,5 @@
-import type { ClusterCore } from "./core/cluster_core.ts";
-import type { ListedInstance } from "./core/reads.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import type { ListedInstance } from "../core/reads.ts";
 
 /** Looks up schedules. Implemented by `ScheduleRecords`. */
 export interface ScheduleNames {

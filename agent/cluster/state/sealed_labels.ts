@@ -8,9 +8,9 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { envEntries, type RoutingVariables, routingVariables } from "../../spec/docker/routing_variables.ts";
 import { type SealingKey, type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
-import type { ClusterCore } from "./core/cluster_core.ts";
-import { MAX_SEALED_LABELS_BYTES } from "./core/limits.ts";
-import { membersBelow, SEALED_LABELS_LEVEL } from "./core/upgrades.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import { MAX_SEALED_LABELS_BYTES } from "../core/limits.ts";
+import { membersBelow, SEALED_LABELS_LEVEL } from "../core/upgrades.ts";
 
 const CONTEXT = "hypercore/labels/1";
 /** Number of the cluster's latest keys that stay in memory, to open states that were published before a rotation. */

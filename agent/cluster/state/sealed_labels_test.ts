@@ -7,11 +7,11 @@ import {
 import type { Log } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { derivedKeys } from "../records/sealing.ts";
-import { publishedWorkload } from "./core/broadcast/published_workload.ts";
-import { MAX_SEALED_LABELS_BYTES } from "./core/limits.ts";
-import type { NodeSummary } from "./core/reads.ts";
-import { TAG } from "./core/tags.ts";
-import { spawnRequest, workload } from "./core/testing.ts";
+import { publishedWorkload } from "../core/broadcast/published_workload.ts";
+import { MAX_SEALED_LABELS_BYTES } from "../core/limits.ts";
+import type { NodeSummary } from "../core/reads.ts";
+import { TAG } from "../core/tags.ts";
+import { spawnRequest, workload } from "../core/testing.ts";
 import { MAX_REMEMBERED_KEYS, SealedLabels } from "./sealed_labels.ts";
 
 const LABELS = { team: "a", dsn: "password=marker" };

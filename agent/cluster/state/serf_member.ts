@@ -19,9 +19,9 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostPort } from "../../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
-import { clusterEventSubject } from "./core/broadcast/state_broadcaster.ts";
-import type { ClusterMember } from "./core/contract.ts";
-import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "./core/tags.ts";
+import { clusterEventSubject } from "../core/broadcast/state_broadcaster.ts";
+import type { ClusterMember } from "../core/contract.ts";
+import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "../core/tags.ts";
 
 /**
  * Maximum total size of a Serf user event's name and payload, in bytes, as in the upstream Go implementation.

@@ -4,7 +4,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
 import type { ClusterEventInit, ClusterEvents } from "./cluster_events.ts";
-import { GOSSIP } from "./core/tags.ts";
+import { GOSSIP } from "../core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
 
 /**

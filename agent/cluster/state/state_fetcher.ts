@@ -4,8 +4,8 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
-import type { ClusterCore } from "./core/cluster_core.ts";
-import type { ClusterEffect } from "./core/contract.ts";
+import type { ClusterCore } from "../core/cluster_core.ts";
+import type { ClusterEffect } from "../core/contract.ts";
 import type { CoreDriver } from "./core_driver.ts";
 
 /** Timeout for fetching all states of a large cluster, in milliseconds. */

@@ -1,5 +1,5 @@
 import { Tally } from "../../../runtime/lib/tally.ts";
-import type { ServedPort } from "../../cluster/state/routing/route_set.ts";
+import type { ServedPort } from "../../cluster/core/routing/route_set.ts";
 import {
   type Destination,
   HTTPS_PORT,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
-import type { ServedPort } from "../../cluster/state/routing/route_set.ts";
+import type { ServedPort } from "../../cluster/core/routing/route_set.ts";
 import type { Route, RouteGroup } from "../../proxy/mod.ts";
 import { tcpPort } from "../../spec/ports.ts";
 import { DomainRoutes, type HeldCertificates, MAX_SECURED_DOMAINS, siblingsOf } from "./domain_routes.ts";

@@ -1,4 +1,4 @@
-import { hashText } from "../../cluster/state/core/rendezvous.ts";
+import { hashText } from "../../cluster/core/rendezvous.ts";
 import type { RenewalWindow } from "./acme/acme_client.ts";
 
 /** Fraction of a certificate's lifetime after which it is renewed if the authority suggests no renewal window (ARI, RFC 9773). */

@@ -2,7 +2,7 @@ import { CertificateOrderService } from "../../../proto/gen/hypercore/v1/certifi
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 

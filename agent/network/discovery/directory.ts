@@ -1,5 +1,5 @@
 import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/mod.ts";
-import type { NetworkMember } from "../../cluster/state/core/routing/network_plan.ts";
+import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 import type { AddressEntries } from "../../proxy/names/address_book.ts";
 import { localClients, zoneKey } from "../../proxy/names/member_names.ts";
 import type { DirectoryState } from "../../proxy/names/table.ts";

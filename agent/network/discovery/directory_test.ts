@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/mod.ts";
-import type { NetworkMember } from "../../cluster/state/core/routing/network_plan.ts";
+import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 import { MemberNames } from "../../proxy/names/member_names.ts";
 import { Directory } from "./directory.ts";
 import { replica, SELF } from "./testing.ts";

@@ -1,4 +1,4 @@
-import type { NetworkMember } from "../../cluster/state/core/routing/network_plan.ts";
+import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 
 /** What a restarted agent has learned about the cluster so far. */
 export interface ClusterKnowledge {

@@ -1,4 +1,4 @@
-import type { MemberInstance, NetworkMember } from "../../cluster/state/core/routing/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 
 /** Id of the node under test. */
 export const SELF = "self";

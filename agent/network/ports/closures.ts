@@ -2,7 +2,7 @@
 
 import type { GuardedPort } from "../../../runtime/network/policy/closed_ports.ts";
 import { transitAddress } from "../../../runtime/network/published_ports.ts";
-import type { Publisher } from "../../cluster/state/routing/route_set.ts";
+import type { Publisher } from "../../cluster/core/routing/route_set.ts";
 import { type HostPorts, hostPortsText, overlap, type PublishedMapping } from "../../spec/ports.ts";
 
 /** The host ports that are closed to public addresses. They matter only while a workload uses them. */

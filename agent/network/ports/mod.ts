@@ -13,7 +13,7 @@ import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import type { ClosedPort } from "../../../runtime/network/policy/closed_ports.ts";
 import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
 import type { ForwardedPort, Ipv6Port, PortForwarding } from "../../../runtime/network/published_ports.ts";
-import type { PortTable, Publisher, ServedPort } from "../../cluster/state/routing/route_set.ts";
+import type { PortTable, Publisher, ServedPort } from "../../cluster/core/routing/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
 import { type PortFailure, portKey, type Proxy, type RelayTable } from "../../proxy/mod.ts";
 import {

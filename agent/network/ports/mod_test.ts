@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { until } from "../../../tests/support/until.ts";
-import type { PortTable, ServedPort } from "../../cluster/state/routing/route_set.ts";
+import type { PortTable, ServedPort } from "../../cluster/core/routing/route_set.ts";
 import type { Route } from "../../proxy/mod.ts";
 import { MAX_RELAYED_RANGE } from "../../spec/limits.ts";
-import { withoutCluster } from "../../cluster/state/routing/route_set.ts";
+import { withoutCluster } from "../../cluster/core/routing/route_set.ts";
 import { hostPortsOf } from "../../proxy/routing/route_groups.ts";
 import { RouteSync } from "../../workloads/routes.ts";
 import { tcpPort } from "../../spec/ports.ts";

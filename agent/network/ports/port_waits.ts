@@ -1,6 +1,6 @@
 import { NewContainerTracker } from "../../../runtime/network/sleep/successors.ts";
 import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
-import type { Publisher, ServedPort } from "../../cluster/state/routing/route_set.ts";
+import type { Publisher, ServedPort } from "../../cluster/core/routing/route_set.ts";
 import { hostPortsText } from "../../spec/ports.ts";
 
 /**

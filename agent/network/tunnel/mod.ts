@@ -15,7 +15,7 @@ import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";

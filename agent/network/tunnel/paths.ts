@@ -2,7 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
-import type { Life } from "../../cluster/state/core/state_table.ts";
+import type { Life } from "../../cluster/core/state_table.ts";
 
 /** Maximum number of tunnel probes that one tick starts. Further probes wait for a later tick. */
 export const MAX_PROBES_PER_TICK = 8;

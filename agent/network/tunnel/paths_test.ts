@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import type { Life } from "../../cluster/state/core/state_table.ts";
+import type { Life } from "../../cluster/core/state_table.ts";
 import { MAX_PROBES_PER_TICK, Paths } from "./paths.ts";
 
 /** Paths to the peers "0", "1", …, whose network passes packets of up to `passes` bytes. */

@@ -9,11 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import {
-  type Condition,
-  conditionText,
-  type ProbeResults,
-} from "../../cluster/state/core/liveness/conditions.ts";
+import { type Condition, conditionText, type ProbeResults } from "../../cluster/core/liveness/conditions.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { StorageSubsystem } from "../../storage/mod.ts";

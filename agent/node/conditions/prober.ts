@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/state/core/limits.ts";
+import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/core/limits.ts";
 
 /**
  * Interval at which {@linkcode Prober.tick} must be called, in milliseconds. Time is counted in ticks, so a

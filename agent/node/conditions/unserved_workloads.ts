@@ -1,5 +1,5 @@
 import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
-import { type Condition, conditionText } from "../../cluster/state/core/liveness/conditions.ts";
+import { type Condition, conditionText } from "../../cluster/core/liveness/conditions.ts";
 import { decideFailover } from "../../spec/failover.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";

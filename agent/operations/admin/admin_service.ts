@@ -13,9 +13,9 @@ import { Channel } from "../../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ClusterMember } from "../../cluster/state/core/contract.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ClusterMember } from "../../cluster/core/contract.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { KEY_CHANGE_REFUSAL } from "../../cluster/members/gossip_keys.ts";
@@ -26,7 +26,7 @@ import { clientName, scopeOf } from "../../rpc/principal.ts";
 import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation, Revoked } from "./revocation.ts";
-import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
 import { ScopedEvents } from "../../cluster/state/scoped_events.ts";
 
 /**

@@ -4,7 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { member } from "../../cluster/state/core/testing.ts";
+import { member } from "../../cluster/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { ClusterKeyring } from "../../cluster/members/cluster_keyring.ts";
 import { ClusterSecrets, newSecret } from "../../cluster/members/cluster_secrets.ts";

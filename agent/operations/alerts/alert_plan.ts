@@ -1,7 +1,7 @@
 import type { Trouble as ProblemMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/repeats.ts";
-import { type Finding, identityOf } from "../loss/core/finding.ts";
-import type { Assessment } from "../loss/list/finding_list.ts";
+import { type Finding, identityOf } from "../check/core/finding.ts";
+import type { Assessment } from "../check/list/finding_list.ts";
 
 /**
  * Maximum time that an alert with an already reported cause is held back to be batched with similar alerts,

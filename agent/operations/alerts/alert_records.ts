@@ -3,7 +3,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { TroubleSchema, type Webhook, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { Alert, Problem } from "./alert_plan.ts";
-import { identityOf } from "../loss/core/finding.ts";
+import { identityOf } from "../check/core/finding.ts";
 
 const SETTINGS = "webhook/settings";
 const PROBLEM = "webhook/problem";

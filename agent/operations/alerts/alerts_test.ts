@@ -7,8 +7,8 @@ import { type Alert, AlertPlan, BATCH_MS, type Problem } from "./alert_plan.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { Notifier } from "./notifier.ts";
 import { Receiver } from "./testing.ts";
-import { type Finding, identityOf } from "../loss/core/finding.ts";
-import type { Assessment } from "../loss/list/finding_list.ts";
+import { type Finding, identityOf } from "../check/core/finding.ts";
+import type { Assessment } from "../check/list/finding_list.ts";
 import { MAX_ALERT_LINES, MAX_TEXT_LENGTH, payloadOf, post } from "./webhook.ts";
 
 const answers = {

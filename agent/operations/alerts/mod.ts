@@ -18,7 +18,7 @@ import { changes, clientApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { CHECK_INTERVAL_MS, Notifier, type NotifierOptions } from "./notifier.ts";
-import type { FindingList } from "../loss/list/finding_list.ts";
+import type { FindingList } from "../check/list/finding_list.ts";
 import { payloadOf, post } from "./webhook.ts";
 
 export interface AlertsOptions {

@@ -2,7 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type Alert, AlertPlan } from "./alert_plan.ts";
 import type { AlertRecords } from "./alert_records.ts";
-import type { Assessment } from "../loss/list/finding_list.ts";
+import type { Assessment } from "../check/list/finding_list.ts";
 import { Outbox } from "./outbox.ts";
 import { type Origin, payloadOf, post, RejectedMessageError } from "./webhook.ts";
 

@@ -1,5 +1,5 @@
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { identityOf } from "../loss/core/finding.ts";
+import { identityOf } from "../check/core/finding.ts";
 import type { Alert } from "./alert_plan.ts";
 
 /** Delay before a failed message is sent again. */

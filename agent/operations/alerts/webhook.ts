@@ -3,11 +3,11 @@ import { FindingSchema } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { groupSimilar, someOf } from "../../../runtime/lib/wording/repeats.ts";
-import { type Headcount, isMajority } from "../../cluster/state/core/rank.ts";
+import { type Headcount, isMajority } from "../../cluster/core/rank.ts";
 import { type Alert, causeOf } from "./alert_plan.ts";
-import type { Answers } from "../loss/core/answers.ts";
-import { FAILURES } from "../loss/core/causes.ts";
-import { statementOf } from "../loss/list/sentences.ts";
+import type { Answers } from "../check/core/answers.ts";
+import { FAILURES } from "../check/core/causes.ts";
+import { statementOf } from "../check/list/sentences.ts";
 
 const TIMEOUT_MS = 10_000;
 /**

@@ -16,7 +16,7 @@ import {
   type Ports,
 } from "../../../runtime/network/firewall/mod.ts";
 import { type ContainerNetworks, parseSubnet } from "../../../runtime/network/mod.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { AgentConfig } from "../../config.ts";

@@ -3,7 +3,7 @@ import { HistoryPeerService, Visibility } from "../../../proto/gen/hypercore/v1/
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { worstBetween } from "./core/coverage.ts";
 import { SAME_CLOCK_MS } from "./core/limits.ts";
 import { isBetterCovered, shifted } from "./core/merge.ts";

@@ -1,10 +1,10 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isHealthy, servesUnchecked } from "../../cluster/state/core/instances.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
-import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
-import { lastComplete } from "../../scheduling/apps/core/partial_revision.ts";
-import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { isHealthy, servesUnchecked } from "../../cluster/core/instances.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
+import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
+import { lastComplete } from "../../apps/core/partial_revision.ts";
+import type { AppStore } from "../../apps/app_store.ts";
 import { usesHttp } from "../../spec/routing.ts";
 import { hasReason } from "../../spec/state_reasons.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
-import type { Life } from "../../cluster/state/core/state_table.ts";
+import type { Life } from "../../cluster/core/state_table.ts";
 import { awaitsState } from "./core/observation.ts";
 import { replica, told, Witness } from "./core/testing.ts";
 import { Observer, type ObserverOptions } from "./observer.ts";

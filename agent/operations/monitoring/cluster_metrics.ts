@@ -8,7 +8,7 @@ import {
   type Series,
   SeriesSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";

@@ -12,17 +12,17 @@ import {
 import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { pendingMoveText } from "../../cluster/state/core/pending_move_text.ts";
-import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { pendingMoveText } from "../../cluster/core/pending_move_text.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { reportedInstance } from "../../cluster/state/core/reported_instance.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { reportedInstance } from "../../cluster/core/reported_instance.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { parseIngress } from "../../network/ingress/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
-import type { ReportState } from "../../scheduling/forwarding/report_state.ts";
+import type { ReportState } from "../../calls/report_state.ts";
 
 export interface DashboardOptions extends ClusterFeedOptions {
   metrics: ClusterMetrics;

@@ -8,7 +8,7 @@ import type {
 import type { ContainerEngine, ContainerUsage } from "../../../runtime/engine.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { percentileMs, type Proxy, sumByWorkload, type WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 

@@ -2,7 +2,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { addCounts, MAX_SERVICES, noRequests, OTHER_SERVICES, type Proxy } from "../../proxy/mod.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

@@ -13,7 +13,7 @@ import type {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { isNamedAfter, setAsideFrom } from "../../../runtime/volumes/names.ts";
-import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
+import { isScheduleOf } from "../../apps/inventory/other_users.ts";
 import { secretNameOf } from "../../spec/secrets.ts";
 import { isRecordOf } from "./saved_records.ts";
 import { backupsIn, tagOf } from "./snapshots.ts";

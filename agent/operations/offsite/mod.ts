@@ -13,7 +13,7 @@ import {
   RestoreOffsiteRequestSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { Apps } from "../../scheduling/apps/mod.ts";
+import type { Apps } from "../../apps/mod.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
@@ -36,7 +36,7 @@ import { Offsite } from "./offsite.ts";
 import { OffsiteRecords } from "./offsite_records.ts";
 import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
 import { Recovery } from "./recovery.ts";
-import { allUnprotectedPaths } from "../../scheduling/apps/backups/unprotected_paths.ts";
+import { allUnprotectedPaths } from "../../apps/backups/unprotected_paths.ts";
 import { TenantBackups } from "./tenant_backups.ts";
 import { Uploader } from "./uploader.ts";
 import { NameOwners } from "../../trust/usage/owners.ts";

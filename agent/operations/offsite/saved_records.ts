@@ -12,15 +12,15 @@ import {
   SavedRecordSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { INITIAL_OFFSITE_FORMAT, RAISED_LIMITS_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/state/core/upgrades.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
-import { raisedLimitInRevision } from "../../scheduling/apps/changes/revision_encoding.ts";
-import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
-import { BY_CLUSTER } from "../../scheduling/apps/home_node/token_changes.ts";
+import { raisedLimitInRevision } from "../../apps/changes/revision_encoding.ts";
+import { applicationAddresses } from "../../apps/check_application.ts";
+import { BY_CLUSTER } from "../../apps/home_node/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
-import { type AppStore, REVISION } from "../../scheduling/apps/app_store.ts";
-import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
+import { type AppStore, REVISION } from "../../apps/app_store.ts";
+import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
 import { Closure, PortAccessSchema } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";

@@ -4,10 +4,10 @@ import { type DeleteRemainsRequest, NodePurgeService } from "../../../proto/gen/
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/state/core/upgrades.ts";
-import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { ownersOfWorkload } from "../../scheduling/apps/inventory/namesakes.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/core/upgrades.ts";
+import type { AppStore } from "../../apps/app_store.ts";
+import { ownersOfWorkload } from "../../apps/inventory/namesakes.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import type { Images } from "../../storage/images/images.ts";

@@ -7,10 +7,10 @@ import { ownerByName, ownerOfResource } from "../../../runtime/volumes/names.ts"
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isNeighbors } from "../../scheduling/apps/inventory/namesakes.ts";
-import { OtherUsers } from "../../scheduling/apps/inventory/other_users.ts";
-import type { Apps } from "../../scheduling/apps/mod.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { isNeighbors } from "../../apps/inventory/namesakes.ts";
+import { OtherUsers } from "../../apps/inventory/other_users.ts";
+import type { Apps } from "../../apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { scopeCovers, scopesOverlap } from "../../spec/scope_names.ts";

@@ -11,7 +11,7 @@ import type { StorageSubsystem } from "../../storage/mod.ts";
 import type { NodeUsage } from "../../trust/usage/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Revocation } from "../admin/revocation.ts";
-import type { Snapshots } from "../loss/snapshots.ts";
+import type { Snapshots } from "../check/snapshots.ts";
 
 /** How often a removal polls the conditions that it waits for, in milliseconds. */
 export const POLL_MS = 250;

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
-import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
+import { desiredReplicas } from "../../apps/core/situation.ts";
 import { runRequest } from "../../scheduling/cron/scheduler.ts";
 import { directoryUser, isSameUser } from "../../scheduling/placement/directory_choice.ts";
 import { pinnedDirectories } from "../../spec/directories.ts";
@@ -12,7 +12,7 @@ import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
 import type { NodeContents, User } from "./core/removal_plan.ts";
-import { isStoppedInPlace, observe } from "../../scheduling/apps/core/problems.ts";
+import { isStoppedInPlace, observe } from "../../apps/core/problems.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
 /**

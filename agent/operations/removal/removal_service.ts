@@ -2,7 +2,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { clientName, clientOfCall, forwarded } from "../../rpc/principal.ts";
-import type { NodeInfo } from "../loss/core/snapshot.ts";
+import type { NodeInfo } from "../check/core/snapshot.ts";
 import { refusal, type RemovalContext } from "./context.ts";
 import { ifUnreachable } from "./core/removal_plan.ts";
 import { NodeRemoval } from "./node_removal.ts";

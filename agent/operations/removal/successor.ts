@@ -6,7 +6,7 @@ import { callerOf } from "../../cluster/peer/mod.ts";
 import { clientOfCall } from "../../rpc/principal.ts";
 import { acceptDecided } from "../../scheduling/moves/unused_volumes.ts";
 import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
-import { someOf } from "../loss/core/snapshot.ts";
+import { someOf } from "../check/core/snapshot.ts";
 import { exchangeRecords, POLL_MS, refusal, type RemovalContext } from "./context.ts";
 
 /** Maximum time to wait for a removed node to leave gossip, in milliseconds. */

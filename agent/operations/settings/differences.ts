@@ -1,5 +1,5 @@
-import { TAG } from "../../cluster/state/core/tags.ts";
-import { featureLevelOf, INHERITED_SETTINGS_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import { TAG } from "../../cluster/core/tags.ts";
+import { featureLevelOf, INHERITED_SETTINGS_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { SettingName, SettingValues } from "../../config.ts";
 import { DEFAULT_RESPAWN, SETTING_NAMES } from "../../settings/definitions.ts";
 import { digestOf, YIELDING_BASE_URL } from "../../settings/mod.ts";

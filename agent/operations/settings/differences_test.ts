@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { FEATURE_LEVEL, TAG } from "../../cluster/state/core/tags.ts";
+import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
 import type { SettingValues } from "../../config.ts";
 import { NodeSettings } from "../../settings/mod.ts";
 import { differingNodes } from "./differences.ts";

@@ -4,11 +4,11 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
-import { isMajority, minorityReason } from "../../cluster/state/core/rank.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { isBeingRemoved, isForeign } from "../../cluster/state/core/tags.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
+import { isMajority, minorityReason } from "../../cluster/core/rank.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
+import { isBeingRemoved, isForeign } from "../../cluster/core/tags.ts";
 import type { ClusterConfig } from "../../config.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 

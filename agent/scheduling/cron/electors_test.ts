@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { RunVoteService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { fake, fakeClients } from "../../../tests/support/fake.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { Electors, MAX_ELECTORS, RunVotes } from "./electors.ts";
 

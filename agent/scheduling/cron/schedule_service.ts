@@ -6,8 +6,8 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/state/core/upgrades.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 import { CronTimes } from "./cron_times.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";

@@ -7,7 +7,7 @@ import {
 import { CreateScheduleRequestSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import type { Schedule } from "./schedule_records.ts";
 import { MAX_SCHEDULES, scheduleService, type ScheduleServiceOptions } from "./schedule_service.ts";
 

@@ -8,8 +8,8 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { redactRequest } from "../../spec/redaction.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 

@@ -7,10 +7,10 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { runsOf } from "../../cluster/state/scheduled_runs.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { CronTimes } from "./cron_times.ts";
 import { ScheduleRecords } from "./schedule_records.ts";

@@ -9,10 +9,10 @@ import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
-import { conditionRefusal, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { hasEnded, isServing } from "../../cluster/core/instances.ts";
+import { conditionRefusal, startsNothing } from "../../cluster/core/liveness/conditions.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";

@@ -7,7 +7,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";

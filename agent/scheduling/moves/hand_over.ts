@@ -1,8 +1,8 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Adopters, LocalNode } from "../placement/local_node.ts";
 import { couldTake } from "../placement/offer_ranking.ts";

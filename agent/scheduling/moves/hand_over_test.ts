@@ -5,7 +5,7 @@ import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cl
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { handOver, type HandOverOptions } from "./hand_over.ts";
 import type { Mover } from "./mover.ts";
 

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import { copiesOf, isInSyncOn } from "../../storage/volumes/core/mirroring.ts";
 import type { Home } from "../../storage/volumes/home_node_records.ts";

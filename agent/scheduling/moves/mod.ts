@@ -13,7 +13,7 @@ import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts"
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Adopters } from "../placement/local_node.ts";

@@ -1,7 +1,7 @@
 import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isServing } from "../../cluster/state/core/instances.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { isServing } from "../../cluster/core/instances.ts";
 import { type Lock, type Locks, waitForLock } from "../../cluster/state/locks.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { MEMBER_WAIT_MS, type SetReplica } from "../../storage/volumes/stateful_sets.ts";

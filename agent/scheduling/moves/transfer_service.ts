@@ -8,7 +8,7 @@ import { requireRsync, sendFiles } from "../../../runtime/volumes/rsync.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { Command } from "../../trust/beacon/signed_command.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { listedName } from "../../spec/replica_name.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";

@@ -2,8 +2,8 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeGroups } from "../../storage/mirrors/volume_groups.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";

@@ -9,7 +9,7 @@ import type { BackupCustody } from "../../storage/backups/backup_custody.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";

@@ -11,8 +11,8 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
 import {
   type Candidate,

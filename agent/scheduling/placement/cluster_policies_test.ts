@@ -7,8 +7,8 @@ import {
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
-import { member, spawnRequest, workload } from "../../cluster/state/core/testing.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
+import { member, spawnRequest, workload } from "../../cluster/core/testing.ts";
 import type { Candidate } from "../../trust/policy/candidates.ts";
 import { PolicyGate } from "../../trust/policy/gate.ts";
 import { PolicyParser } from "../../trust/policy/parse.ts";

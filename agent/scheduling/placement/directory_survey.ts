@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

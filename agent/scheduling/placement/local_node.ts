@@ -16,9 +16,9 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { LocalState } from "../../cluster/state/core/contract.ts";
-import { cordonNote } from "../../cluster/state/core/broadcast/state_tracker.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { LocalState } from "../../cluster/core/contract.ts";
+import { cordonNote } from "../../cluster/core/broadcast/state_tracker.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
 import type { Ingress } from "../../network/ingress/mod.ts";
@@ -35,7 +35,7 @@ import type { SiblingLimit } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
 import type { SealedLabels } from "../../cluster/state/sealed_labels.ts";
-import { FEATURE_LEVEL, TAG } from "../../cluster/state/core/tags.ts";
+import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
 export interface LocalNodeOptions {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
-import { spawnRequest } from "../../cluster/state/core/testing.ts";
+import { spawnRequest } from "../../cluster/core/testing.ts";
 import { LocalNode, type LocalNodeOptions } from "./local_node.ts";
 
 Deno.test("a node that is cordoned while it copies volumes does not start the workload", async () => {

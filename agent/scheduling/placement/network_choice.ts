@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";

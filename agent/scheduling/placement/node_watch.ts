@@ -7,7 +7,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { WITH_GRACE } from "../../cluster/peer/mod.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 
 /**
  * How long a move waits for a node that counts as unreachable, in milliseconds. This delays only the move's

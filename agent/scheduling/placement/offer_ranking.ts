@@ -6,14 +6,14 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
-import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
+import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/core/limits.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { allocatedMib, claimedBytes, memorySpecOf, reservedMilliCpus } from "../../spec/resources.ts";
 import { isVm } from "../../spec/vm.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
-import { isForeign } from "../../cluster/state/core/tags.ts";
+import { isForeign } from "../../cluster/core/tags.ts";
 import { tieText } from "../../spec/home/home_text.ts";
 
 /** Properties of a placement candidate, as known by gossip. */

@@ -7,9 +7,9 @@ import {
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { seededRandom } from "../../../gossip/random.ts";
-import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
+import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/core/limits.ts";
 import { OfferRanking, type OfferRankingOptions, type PlacementCandidate } from "./offer_ranking.ts";
-import { spawnRequest } from "../../cluster/state/core/testing.ts";
+import { spawnRequest } from "../../cluster/core/testing.ts";
 
 const GIB = 1n << 30n;
 

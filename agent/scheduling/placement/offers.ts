@@ -10,8 +10,8 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { ClusterMember } from "../../cluster/state/core/contract.ts";
-import { GOSSIP, isForeign } from "../../cluster/state/core/tags.ts";
+import type { ClusterMember } from "../../cluster/core/contract.ts";
+import { GOSSIP, isForeign } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
 import { withoutRoutes } from "../../spec/routing.ts";

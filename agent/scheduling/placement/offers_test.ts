@@ -9,9 +9,9 @@ import {
   VmSpawnRequestSchema,
   VmSpawnResponseSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ClusterMember } from "../../cluster/state/core/contract.ts";
-import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
-import { member, spawnRequest } from "../../cluster/state/core/testing.ts";
+import type { ClusterMember } from "../../cluster/core/contract.ts";
+import { MAX_ASKED } from "../../cluster/core/limits.ts";
+import { member, spawnRequest } from "../../cluster/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import {
   decodeClusterMessage,

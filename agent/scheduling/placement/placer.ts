@@ -16,10 +16,10 @@ import { isUncertain, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/state/core/upgrades.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
-import { isForeign } from "../../cluster/state/core/tags.ts";
+import { isForeign } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import {

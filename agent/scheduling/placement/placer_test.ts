@@ -12,8 +12,8 @@ import {
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { type AskOptions, seededRandom } from "../../../gossip/mod.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
-import { member } from "../../cluster/state/core/testing.ts";
+import { TAG } from "../../cluster/core/tags.ts";
+import { member } from "../../cluster/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { encodeClusterMessage, encodeRefusal } from "../../rpc/cluster_messages.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { spawnRequest, workload } from "../../cluster/state/core/testing.ts";
+import { spawnRequest, workload } from "../../cluster/core/testing.ts";
 import { RequestFinder, type RequestFinderOptions } from "./request_finder.ts";
 
 Deno.test("a truncated request is fetched from its node", async () => {

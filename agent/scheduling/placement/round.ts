@@ -3,7 +3,7 @@ import type { Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
-import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
+import { MAX_ASKED } from "../../cluster/core/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { REMEDIES } from "../../spec/limits.ts";
 import { allocatedBytes } from "../../spec/resources.ts";

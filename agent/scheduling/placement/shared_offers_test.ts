@@ -9,7 +9,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { member } from "../../cluster/state/core/testing.ts";
+import { member } from "../../cluster/core/testing.ts";
 import { encodeClusterMessage } from "../../rpc/cluster_messages.ts";
 import { ASK_AGAIN_MS, OFFER_WAIT_MS, Round } from "./round.ts";
 import { Spreading } from "./spreading.ts";

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
 import { hasData } from "../../spec/directories.ts";
 import { areNumbered, otherMembers, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import { SharedOffers } from "./shared_offers.ts";

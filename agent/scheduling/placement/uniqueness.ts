@@ -2,8 +2,8 @@ import type { VmSpawnResponse } from "../../../proto/gen/cluster/services/api/cl
 import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { claimOf } from "../../proxy/rules/path_rule.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";

@@ -11,7 +11,7 @@ import {
   VmStopRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterMember } from "../../cluster/state/core/contract.ts";
+import type { ClusterMember } from "../../cluster/core/contract.ts";
 import { askOne, type SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
 

@@ -4,7 +4,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../../spec/backup_plan.ts";
 import { volumeNames } from "../../spec/mounts.ts";

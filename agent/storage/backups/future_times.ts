@@ -8,7 +8,7 @@
  * @module
  */
 import { EARLIEST_NOW_MS } from "../../cluster/peer/certificate.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { historyTimes, redateHistory } from "../volumes/core/epochs.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";

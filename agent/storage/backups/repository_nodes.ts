@@ -4,7 +4,7 @@ import {
   RepositoryService,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { MAX_DATE_MS } from "./catalog.ts";
 import { isHash, type RepositoryFiles } from "./repository.ts";

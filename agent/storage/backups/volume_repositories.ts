@@ -9,7 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { BackupPlan } from "../../spec/backup_plan.ts";
 import type { ListedVolume } from "../../workloads/volume_provider.ts";
@@ -22,7 +22,7 @@ import type { RepositoryNodes } from "./repository_nodes.ts";
 import { isDiskFull } from "./repository_store.ts";
 import type { Restic } from "./restic.ts";
 import type { RetentionPolicy } from "./retention.ts";
-import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
+import { isBeingRemoved } from "../../cluster/core/tags.ts";
 
 /** Maximum number of candidate nodes for the backups of a volume. */
 const CONSIDERED = 16;

@@ -1,8 +1,8 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { failoverOf } from "../../spec/failover.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isSingleImage } from "../volumes/core/mirroring.ts";
@@ -11,7 +11,7 @@ import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { spareImageNodes, type SpareImagesOptions } from "./spare_images.ts";
-import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
 export interface AwaitImagesOptions {

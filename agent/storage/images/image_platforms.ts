@@ -1,7 +1,7 @@
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import type { Images } from "./images.ts";
 

@@ -10,8 +10,8 @@ import {
 } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { Fetchers } from "./blob_service.ts";
 import type { ImageRecords } from "./image_records.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
 import { MAX_SCOPE_IMAGES, ScopedImages, type ScopedImagesOptions } from "./scoped_images.ts";
 

@@ -1,7 +1,7 @@
-import type { Condition } from "../../cluster/state/core/liveness/conditions.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
-import { featureLevelOf, SPARE_IMAGES_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import type { Condition } from "../../cluster/core/liveness/conditions.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
+import { TAG } from "../../cluster/core/tags.ts";
+import { featureLevelOf, SPARE_IMAGES_LEVEL } from "../../cluster/core/upgrades.ts";
 
 /** Number of nodes that try in turn to keep the one spare of an image. */
 export const SPARE_CANDIDATES = 3;

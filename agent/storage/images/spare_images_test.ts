@@ -8,7 +8,7 @@ import type { EnsureOptions } from "../../../runtime/image/mod.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { FEATURE_LEVEL, TAG } from "../../cluster/state/core/tags.ts";
+import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ImageRecords } from "./image_records.ts";
 import {

@@ -6,9 +6,9 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { rangesOf } from "../../../runtime/mirror/resync/block_ranges.ts";
 import { MIRROR_FLOOR, type Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { featureLevelOf, SPARE_LEVEL } from "../../cluster/state/core/upgrades.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
+import { featureLevelOf, SPARE_LEVEL } from "../../cluster/core/upgrades.ts";
 import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -17,8 +17,8 @@ import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
-import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
-import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { isBeingRemoved } from "../../cluster/core/tags.ts";
+import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
 import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 
 /** Maximum number of nodes whose reasons for rejecting a copy are listed in an error message. */

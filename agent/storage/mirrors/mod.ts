@@ -13,8 +13,8 @@ import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirr
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type BlockStore, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
-import { hasEnded } from "../../cluster/state/core/instances.ts";
-import { startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
+import { startsNothing } from "../../cluster/core/liveness/conditions.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { mirrorHost } from "../../spec/host/agent_ports.ts";

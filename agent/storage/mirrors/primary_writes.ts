@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { MirrorReport } from "../../cluster/state/core/contract.ts";
+import type { MirrorReport } from "../../cluster/core/contract.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { hasLiveMajority, type MirrorCopy, type Register } from "../volumes/core/register.ts";

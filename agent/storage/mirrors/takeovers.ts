@@ -2,8 +2,8 @@ import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/s
 import { allDone, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
-import type { MirrorReport } from "../../cluster/state/core/contract.ts";
-import { EVACUATION_MS } from "../../cluster/state/core/failover/reschedule.ts";
+import type { MirrorReport } from "../../cluster/core/contract.ts";
+import { EVACUATION_MS } from "../../cluster/core/failover/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";

@@ -7,7 +7,7 @@ import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasChosenNode, nodeSetting } from "../../spec/directories.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";

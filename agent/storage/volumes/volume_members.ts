@@ -1,9 +1,9 @@
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { minorityReason } from "../../cluster/state/core/rank.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { isBeingRemoved, TAG } from "../../cluster/state/core/tags.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { minorityReason } from "../../cluster/core/rank.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
+import { isBeingRemoved, TAG } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -13,7 +13,7 @@ import type { Voter } from "./core/register.ts";
 import { MAX_VOTERS } from "./core/voter_choice.ts";
 import type { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
-import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;

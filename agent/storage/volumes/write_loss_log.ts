@@ -3,7 +3,7 @@ import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { decodeLosses, encodeLosses, NO_LOSSES, withForcedUnmount } from "./core/write_losses.ts";
 
 /** The content of the file `write-losses.json`. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { decodeLosses, MAX_FORCED_UNMOUNTS, type WriteLosses } from "./core/write_losses.ts";
 import { WriteLossLog } from "./write_loss_log.ts";
 

@@ -24,7 +24,7 @@ import {
 } from "./attestation.ts";
 import type { IdentityClaim, NodeIdentity } from "./identity.ts";
 import type { BeaconObservation } from "./observation.ts";
-import type { StateVersion } from "../../cluster/state/core/contract.ts";
+import type { StateVersion } from "../../cluster/core/contract.ts";
 import { askOne, type SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";

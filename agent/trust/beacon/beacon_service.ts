@@ -4,7 +4,7 @@ import type { BeaconService, BeaconViewSchema } from "../../../proto/gen/hyperco
 import type { IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { AttestedAttributes } from "./attestation.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { slotHolder } from "../../rpc/principal.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { Attestations } from "./attestations.ts";

@@ -11,8 +11,8 @@ import { IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts"
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { stateClaim } from "./signatures.ts";
-import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ClusterEffect } from "../../cluster/state/core/contract.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ClusterEffect } from "../../cluster/core/contract.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { changes, clientApi, READ } from "../../rpc/access.ts";

@@ -6,8 +6,8 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import type { ClusterMember } from "../../cluster/state/core/contract.ts";
-import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ClusterMember } from "../../cluster/core/contract.ts";
+import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { LocalNodeInfo, Measured } from "../policy/candidates.ts";
 import { detectCapabilities, type DetectingEngine } from "./capabilities.ts";
 import { idBytes, idText, type NodeIdentity } from "./identity.ts";

@@ -1,10 +1,5 @@
 import type { NodeStateResponse } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type {
-  SignatureStatus,
-  StateClaim,
-  StateSigner,
-  StateVerifier,
-} from "../../cluster/state/core/contract.ts";
+import type { SignatureStatus, StateClaim, StateSigner, StateVerifier } from "../../cluster/core/contract.ts";
 import type { RecordAuthor, VerifyRecord } from "../../cluster/records/signing.ts";
 import {
   fromBase64,

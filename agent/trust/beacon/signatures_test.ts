@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type StateUpdate, StateUpdateSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { OwnState } from "../../cluster/state/core/broadcast/own_state.ts";
-import { type Outcome, StateTable } from "../../cluster/state/core/state_table.ts";
-import { local, member, workload } from "../../cluster/state/core/testing.ts";
+import { OwnState } from "../../cluster/core/broadcast/own_state.ts";
+import { type Outcome, StateTable } from "../../cluster/core/state_table.ts";
+import { local, member, workload } from "../../cluster/core/testing.ts";
 import { PinnedPeers } from "./identity_pins.ts";
 import { verifyClaim } from "./identity.ts";
 import { IdentitySigner, PinningVerifier, stateClaim } from "./signatures.ts";

@@ -5,7 +5,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type IdentityClaim, SIGNATURE_BYTES, verifyClaim } from "../beacon/identity.ts";
 import type { ReputationEvent } from "../beacon/reputation.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { contradiction, contradictionBetween, NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
 import { hashOf, isSigned, type ProofEntry } from "./entry.ts";
 import type { AnnouncedProof } from "./verifier.ts";

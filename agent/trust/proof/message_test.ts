@@ -5,7 +5,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { signBody } from "./entry.ts";
 import { bodyOfMessage, proofMessage, sampleProof, verifyMessage } from "./message.ts";
 import { firstBody, followingBody } from "./testing.ts";

@@ -23,7 +23,7 @@ import { verifiedClaim } from "../beacon/mod.ts";
 import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import { CHECKPOINT_RUNS_LEVEL, featureLevelOf } from "../../cluster/state/core/upgrades.ts";
+import { CHECKPOINT_RUNS_LEVEL, featureLevelOf } from "../../cluster/core/upgrades.ts";
 import { callerOf } from "../../cluster/peer/caller.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";

@@ -16,7 +16,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import { type ApiClient, CLIENT, type Role } from "../../rpc/principal.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { IdentityClaim } from "../beacon/identity.ts";

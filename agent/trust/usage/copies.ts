@@ -3,7 +3,7 @@ import { UsageCopyService, type UsageDay, type UsagePart } from "../../../proto/
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
-import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import type { KnownNode } from "../../rpc/ask_nodes.ts";
 import { isUnimplemented } from "../../rpc/errors.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";

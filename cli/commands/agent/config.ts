@@ -1,5 +1,5 @@
 import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
-import { TAG } from "../../../agent/cluster/state/core/tags.ts";
+import { TAG } from "../../../agent/cluster/core/tags.ts";
 import type { AgentConfig, ClusterConfig, SettingValues } from "../../../agent/config.ts";
 import {
   MAX_JOIN_ADDRESSES,

@@ -1,4 +1,4 @@
-import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { withDependencies } from "../../../agent/apps/core/releases.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { ExternalAccess, ImageBuild } from "../../compose/types.ts";
 import { exitCode } from "../../exit.ts";

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { stringify } from "yaml";
-import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { withDependencies } from "../../../agent/apps/core/releases.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { readResolvedFile, type ResolvedFile } from "../../compose/resolved_file.ts";
 import { CommandError, exitCode } from "../../exit.ts";

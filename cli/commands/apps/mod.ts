@@ -20,7 +20,7 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_APP_REPLICAS } from "../../../agent/scheduling/apps/core/limits.ts";
+import { MAX_APP_REPLICAS } from "../../../agent/apps/core/limits.ts";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {

@@ -1,4 +1,4 @@
-import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { withDependencies } from "../../../agent/apps/core/releases.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";

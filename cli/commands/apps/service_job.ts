@@ -1,5 +1,5 @@
 import { clone, create, merge } from "@bufbuild/protobuf";
-import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
+import { withDependencies } from "../../../agent/apps/core/releases.ts";
 import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,

@@ -13,7 +13,7 @@ import { parsePlace } from "../../parse/place.ts";
 import { parseName } from "../../parse/values.ts";
 import { addOffsiteCommands } from "../offsite/mod.ts";
 
-const load = () => import("../apps/backups.ts");
+const load = () => import("./backups.ts");
 
 /** Adds the commands that back up and restore applications and the whole cluster. */
 export function addBackupCommands(program: Command, io: Io, finish: Finish): void {

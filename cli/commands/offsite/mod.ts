@@ -19,7 +19,7 @@ const TARGETS =
 
 /** Adds the commands for backups outside the cluster. */
 export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): void {
-  const commands = () => import("./offsite.ts");
+  const commands = () => import("../backup/offsite.ts");
   const credentials = () =>
     new Option(
       "--credentials <file>",

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { PROTOCOL_VERSION } from "../../../agent/cluster/state/core/tags.ts";
+import { PROTOCOL_VERSION } from "../../../agent/cluster/core/tags.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 

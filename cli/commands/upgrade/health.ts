@@ -1,4 +1,4 @@
-import { isForeign, TAG } from "../../../agent/cluster/state/core/tags.ts";
+import { isForeign, TAG } from "../../../agent/cluster/core/tags.ts";
 import type { Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { DownNode } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";

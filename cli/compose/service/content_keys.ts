@@ -2,9 +2,9 @@ import { create } from "@bufbuild/protobuf";
 import { type ContentFile, ContentFileSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseInteger } from "../../parse/values.ts";
 import { printable } from "../../output/mod.ts";
-import { accessOf, type FileAccess } from "../../../agent/scheduling/apps/home_node/path_contents.ts";
+import { accessOf, type FileAccess } from "../../../agent/apps/home_node/path_contents.ts";
 import { externalName } from "./external.ts";
-import { MAX_CONTENT_BYTES } from "../../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { fileProblem } from "../local_files.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import {

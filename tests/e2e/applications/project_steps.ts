@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../support/live_agent.ts";
-import { MAX_CONTENT_BYTES } from "../../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { invocation } from "../support/deno_args.ts";
 
 /** Runs the everyday commands of Compose on a project of its own, which is deployed with copies. `image` has BusyBox. */

@@ -1,10 +1,10 @@
 // Takes part in the gossip of a cluster with its gossip key alone, and prints as JSON what it has achieved. The argument is a `Plan` in JSON.
 import { create } from "@bufbuild/protobuf";
 import { IDENTITY_FILE, readIdentity } from "../../../agent/trust/beacon/identity_file.ts";
-import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
+import { GOSSIP } from "../../../agent/cluster/core/tags.ts";
 import { USER_EVENT_LIMIT } from "../../../agent/cluster/state/serf_member.ts";
 import { ClusterSecrets } from "../../../agent/cluster/members/cluster_secrets.ts";
-import { forwardingKey } from "../../../agent/cluster/state/routing/hop_port.ts";
+import { forwardingKey } from "../../../agent/cluster/routes/hop_port.ts";
 import { makeNodeCertificate } from "../../../agent/proxy/hop/test_node.ts";
 import { callWith, credentialsOf, hopsWith } from "../../cluster/intruder.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";

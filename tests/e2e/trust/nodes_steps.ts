@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { TAG } from "../../../agent/cluster/state/core/tags.ts";
+import { TAG } from "../../../agent/cluster/core/tags.ts";
 import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../support/live_agent.ts";
 import { findOn, memberOf } from "../support/live_cluster.ts";

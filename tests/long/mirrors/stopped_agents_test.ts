@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
-import { QUORUM_REGAINED_MS, TAKEOVER_MS } from "../../../agent/cluster/state/core/limits.ts";
+import { QUORUM_REGAINED_MS, TAKEOVER_MS } from "../../../agent/cluster/core/limits.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { TestHost } from "../../support/host.ts";
 import { TestLan } from "../../support/lan.ts";

@@ -11,8 +11,8 @@ import {
   rootHash,
   signedBytes,
   stateRoot,
-} from "../../../agent/cluster/state/core/broadcast/state_digest.ts";
-import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
+} from "../../../agent/cluster/core/broadcast/state_digest.ts";
+import { GOSSIP } from "../../../agent/cluster/core/tags.ts";
 import { verifyBeacon } from "../../../agent/trust/beacon/testing.ts";
 import { EVENT_WEIGHTS } from "../../../agent/trust/beacon/reputation.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";

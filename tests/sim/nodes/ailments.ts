@@ -4,7 +4,7 @@ import {
   type Condition,
   conditionRefusal,
   conditionText,
-} from "../../../agent/cluster/state/core/liveness/conditions.ts";
+} from "../../../agent/cluster/core/liveness/conditions.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";

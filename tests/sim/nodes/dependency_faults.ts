@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { DEPENDENCY_READY_MS } from "../../../agent/cluster/state/core/limits.ts";
+import { DEPENDENCY_READY_MS } from "../../../agent/cluster/core/limits.ts";
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";

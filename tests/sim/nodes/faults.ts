@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MACHINE_PROBE_MS, PROXY_PROBE_MS } from "../../../agent/cluster/state/core/limits.ts";
+import { MACHINE_PROBE_MS, PROXY_PROBE_MS } from "../../../agent/cluster/core/limits.ts";
 import { AGENT_GRACE_MS } from "../../../agent/spec/failover.ts";
 import { STALLED_MS } from "../../../agent/storage/mirrors/workload_states/stall_watch.ts";
 import { mirrorsInSync } from "../../../agent/storage/volumes/core/mirroring.ts";

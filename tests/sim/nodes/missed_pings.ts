@@ -1,11 +1,7 @@
 /** Moves whose target is silent for a few seconds, at several moments of the move. @module */
 import assert from "node:assert/strict";
 import { PEER_LIMITS } from "../../../agent/cluster/peer/limits.ts";
-import {
-  HEARTBEAT_LATE_MS,
-  HEARTBEAT_MS,
-  MACHINE_PROBE_MS,
-} from "../../../agent/cluster/state/core/limits.ts";
+import { HEARTBEAT_LATE_MS, HEARTBEAT_MS, MACHINE_PROBE_MS } from "../../../agent/cluster/core/limits.ts";
 import type { Machine } from "./machine.ts";
 import { CALM_MS, type World } from "./world.ts";
 

@@ -4,14 +4,14 @@ import { PieceDisk, StoreMember } from "./member.ts";
 import { applicationOf, fileOf } from "./scenario.ts";
 import { MAX_VALUE_BYTES } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
-import { storeLimits } from "../../../agent/operations/loss/store_limits.ts";
+import { storeLimits } from "../../../agent/operations/check/store_limits.ts";
 import { isNearlyUsedUp } from "../../../agent/spec/limits.ts";
 import {
   CLEANUP_START,
   MAX_APPLICATIONS,
   MAX_REVISIONS,
   ORPHAN_MS,
-} from "../../../agent/scheduling/apps/core/limits.ts";
+} from "../../../agent/apps/core/limits.ts";
 
 const START_MS = Date.UTC(2030, 0, 1);
 const SITE_BYTES = 10_000;

@@ -2,7 +2,7 @@ import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { groupSimilar } from "../../../../runtime/lib/wording/repeats.ts";
-import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/grouping.ts";
+import { type Cause, causesOf, sharedOf } from "../../../operations/check/list/grouping.ts";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";

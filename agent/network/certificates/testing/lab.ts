@@ -3,7 +3,7 @@ import type { Record } from "../../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../../runtime/lib/log.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import { type Locks, LockTable } from "../../../cluster/state/locks.ts";
-import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
+import type { NodeSummary } from "../../../cluster/core/reads.ts";
 import type { AcmeConfig } from "../../../config.ts";
 import type { RecordStore } from "../../../cluster/records/records.ts";
 import { memoryStore } from "../../../cluster/records/testing.ts";

@@ -1,4 +1,4 @@
-import type { ServedPort } from "../../../cluster/state/routing/route_set.ts";
+import type { ServedPort } from "../../../cluster/core/routing/route_set.ts";
 import { overlap, tcpPort } from "../../../spec/ports.ts";
 
 const WEB_PORTS = [tcpPort(80), tcpPort(443)];

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { ServedPort } from "../../../cluster/state/routing/route_set.ts";
+import type { ServedPort } from "../../../cluster/core/routing/route_set.ts";
 import { tcpPort } from "../../../spec/ports.ts";
 import { affinityOf } from "./affinity.ts";
 

@@ -1,6 +1,6 @@
 import { isIP } from "node:net";
-import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
-import { TAG } from "../../../cluster/state/core/tags.ts";
+import type { NodeSummary } from "../../../cluster/core/reads.ts";
+import { TAG } from "../../../cluster/core/tags.ts";
 import { type Candidate, type ElectionState, holderAmong } from "./election.ts";
 import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 

@@ -1,7 +1,7 @@
 /** Decides from the firewalls of a service's nodes whether its ports are closed on all nodes. Does no I/O. */
 
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import { CLOSED_PORTS_LEVEL, featureLevelOf } from "../../../cluster/state/core/upgrades.ts";
+import { CLOSED_PORTS_LEVEL, featureLevelOf } from "../../../cluster/core/upgrades.ts";
 
 /**
  * Key in `PortAccess.closed_by` for the rules that closed a port under Docker. Those rules vanish with Docker,

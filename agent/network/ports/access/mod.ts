@@ -8,7 +8,7 @@ import { Closure, PortAccessService } from "../../../../proto/gen/hypercore/v1/p
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { SharedRuns } from "../../../../runtime/lib/shared_runs.ts";
 import type { Records } from "../../../cluster/records/records.ts";
-import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { Subnets } from "../../../cluster/subnets/mod.ts";
 import { peerApi } from "../../../rpc/access.ts";
 import type { Feature } from "../../../rpc/mod.ts";

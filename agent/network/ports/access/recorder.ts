@@ -4,9 +4,9 @@ import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
-import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
-import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
-import { CLOSED_PORTS_LEVEL, membersBelow } from "../../../cluster/state/core/upgrades.ts";
+import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
+import type { ListedInstance } from "../../../cluster/core/reads.ts";
+import { CLOSED_PORTS_LEVEL, membersBelow } from "../../../cluster/core/upgrades.ts";
 import {
   exclusivePorts,
   hostPortsText,

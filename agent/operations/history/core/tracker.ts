@@ -4,7 +4,7 @@ import {
   StoredIncidentSchema,
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
-import { isHealthy } from "../../../cluster/state/core/instances.ts";
+import { isHealthy } from "../../../cluster/core/instances.ts";
 import { usesHttp } from "../../../spec/routing.ts";
 import { examine, type Fault, type Memory } from "./faults.ts";
 import { RELAPSE_MS } from "./limits.ts";

@@ -6,7 +6,7 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
-import { TAG } from "../../../cluster/state/core/tags.ts";
+import { TAG } from "../../../cluster/core/tags.ts";
 import { howToLeave } from "../../../spec/directories.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import {
@@ -18,14 +18,14 @@ import {
   minCopiesOf,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { chosenCopiesOf } from "../../../storage/volumes/core/spare.ts";
-import { type Blocker, noCapacity, nodeCheck } from "../../loss/core/forecast.ts";
+import { type Blocker, noCapacity, nodeCheck } from "../../check/core/forecast.ts";
 import {
   type NodeInfo,
   resourcesOf,
   type Snapshot,
   someOf,
   type WorkloadInfo,
-} from "../../loss/core/snapshot.ts";
+} from "../../check/core/snapshot.ts";
 import { adviseEndOfHome, adviseNodeLost, checkoutCommand } from "../../../spec/advice.ts";
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 

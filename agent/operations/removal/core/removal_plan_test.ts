@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
-import { Scene } from "../../loss/core/testing.ts";
+import { Scene } from "../../check/core/testing.ts";
 import { type NodeContents, planRemoval, type User } from "./removal_plan.ts";
 
 function plan(scene: Scene, own: Partial<NodeContents> = {}) {

@@ -3,7 +3,7 @@ import { type BackupCatalog, BackupDamageSchema } from "../../../../proto/gen/hy
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { nextTick } from "../../../../runtime/lib/ticks.ts";
-import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../../volumes/volume_records.ts";
 import type { BackupPlace, BackupRecords } from "../backup_records.ts";
 import type { Backups } from "../backups.ts";

@@ -1,4 +1,4 @@
-import { conditionsOf, missesRecords } from "../../../cluster/state/core/liveness/conditions.ts";
+import { conditionsOf, missesRecords } from "../../../cluster/core/liveness/conditions.ts";
 
 /**
  * Classifies a node:

@@ -1,8 +1,4 @@
-import {
-  choiceAfter,
-  declaredMinCopies,
-  undeclaredOf,
-} from "../../../../agent/scheduling/apps/core/copies.ts";
+import { choiceAfter, declaredMinCopies, undeclaredOf } from "../../../../agent/apps/core/copies.ts";
 import { type Application, AppService, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { BackupFields } from "../../../parse/backup.ts";

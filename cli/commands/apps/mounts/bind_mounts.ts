@@ -4,7 +4,7 @@
  */
 
 import { posix } from "node:path";
-import { MAX_CONTENTS } from "../../../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENTS } from "../../../../agent/apps/core/limits.ts";
 import { subjectOf } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -16,7 +16,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf, isDeployed } from "./binds.ts";
-import { smallContent } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
+import { smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
 import { nodePathOf } from "./path_access.ts";

@@ -19,14 +19,14 @@ import type { ComposeApplication, ExternalAccess } from "../../../compose/types.
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
-import { hasFiles, smallContent } from "../../../../agent/scheduling/apps/home_node/path_contents.ts";
+import { hasFiles, smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
 import type { PathMount, PathRow } from "./decide.ts";
 import type { SeededPath } from "./seeded.ts";
 import { describeImage, type SentImage } from "./sent_image.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import { nodePathOf } from "./path_access.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
-import { MAX_CONTENT_BYTES } from "../../../../agent/scheduling/apps/core/limits.ts";
+import { MAX_CONTENT_BYTES } from "../../../../agent/apps/core/limits.ts";
 
 /** The copy of local files that replaces one of a service's bind mounts. */
 export interface CopiedMount {

@@ -1,6 +1,6 @@
 /**
  * Applies `--mount-data`, which says whether a mount keeps its old data when its source changes. The agent
- * rejects a change that needs this choice and lacks it; see agent/scheduling/apps/origins/.
+ * rejects a change that needs this choice and lacks it; see agent/apps/origins/.
  */
 
 import { create } from "@bufbuild/protobuf";

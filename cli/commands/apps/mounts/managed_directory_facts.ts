@@ -4,7 +4,7 @@
  */
 
 import { posix } from "node:path";
-import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { hasEnded } from "../../../../agent/cluster/core/instances.ts";
 import { commonDirectory, overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";

@@ -7,7 +7,7 @@
 
 import { join } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { hasEnded } from "../../../../agent/cluster/core/instances.ts";
 import type { ManagedDirectory } from "../../../../agent/node/root_access.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";

@@ -1,5 +1,5 @@
-import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
-import { SEALED_LABELS_LEVEL } from "../../../../agent/cluster/state/core/upgrades.ts";
+import { hasEnded } from "../../../../agent/cluster/core/instances.ts";
+import { SEALED_LABELS_LEVEL } from "../../../../agent/cluster/core/upgrades.ts";
 import { withPrivateLabels } from "../../../../agent/spec/labels.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

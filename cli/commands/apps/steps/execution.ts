@@ -4,7 +4,7 @@ import { exitCode } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { printForecast } from "../../cluster/check.ts";
+import { printForecast } from "../../monitoring/check.ts";
 import { awaitCopies } from "../data/await_copies.ts";
 import { reportManagedDirectories, withdrawUnusedConsents } from "../data/managed_directories.ts";
 import { takeFirstBackup, volumesToBackUp } from "../data/first_backup.ts";

@@ -3,9 +3,9 @@
  * application.
  */
 
-import { SPARE_LEVEL } from "../../../../agent/cluster/state/core/upgrades.ts";
-import { withDependencies } from "../../../../agent/scheduling/apps/core/releases.ts";
-import { outdatedProblem } from "../../../../agent/scheduling/apps/origins/mount_rules.ts";
+import { SPARE_LEVEL } from "../../../../agent/cluster/core/upgrades.ts";
+import { withDependencies } from "../../../../agent/apps/core/releases.ts";
+import { outdatedProblem } from "../../../../agent/apps/origins/mount_rules.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";

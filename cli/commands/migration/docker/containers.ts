@@ -1,4 +1,4 @@
-import { inStages } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { inStages } from "../../../../agent/apps/core/releases.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import type { Io } from "../../../io.ts";

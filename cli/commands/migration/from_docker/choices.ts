@@ -6,8 +6,8 @@
 import { posix } from "node:path";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
-import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
-import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { usesDefaultHostname } from "../../../../agent/apps/core/host_names.ts";
+import { replicaCount } from "../../../../agent/apps/core/releases.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";

@@ -1,6 +1,6 @@
 /** The forecast of how long a migration from Docker interrupts the services. */
 
-import { stayingServices } from "../../../../agent/scheduling/apps/home_node/staying_services.ts";
+import { stayingServices } from "../../../../agent/apps/home_node/staying_services.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
 import type { MigrationPlan } from "./plan.ts";

@@ -3,7 +3,7 @@
  * Docker.
  */
 
-import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { replicaCount } from "../../../../agent/apps/core/releases.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";

@@ -23,7 +23,7 @@ import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
-import type { TargetOptions } from "../../lifecycle/targets.ts";
+import type { TargetOptions } from "../../apps/lifecycle/targets.ts";
 import { composeInput } from "../../project.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { readProject } from "../../apps/project/read_project.ts";

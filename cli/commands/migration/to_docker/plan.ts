@@ -3,9 +3,9 @@
  * and throws an Error if the migration is impossible.
  */
 
-import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { hasEnded } from "../../../../agent/cluster/core/instances.ts";
 import type { Destination } from "../../../../agent/node/root_access.ts";
-import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
+import { onNode } from "../../../../agent/apps/core/global_services.ts";
 import { adviseNodeLost, checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { hasWebPort, hostPortsOf } from "../../../../agent/spec/ports.ts";

@@ -3,7 +3,7 @@
  * Docker. The functions throw an Error if a port is not.
  */
 
-import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { hasEnded } from "../../../../agent/cluster/core/instances.ts";
 import {
   canonicalAddress,
   compete,

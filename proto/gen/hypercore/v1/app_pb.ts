@@ -3627,7 +3627,7 @@ export const ReplicaNodeSchema: GenMessage<ReplicaNode> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 81);
 
 /**
- * Applications: services that are deployed, updated and removed together. Implemented in agent/scheduling/apps/.
+ * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
  *
  * @generated from service hypercore.v1.AppService
  */

@@ -247,7 +247,7 @@ export const PutFileRequestSchema: GenMessage<PutFileRequest> = /*@__PURE__*/
 
 /**
  * Access to the files of running workloads. Paths are absolute paths inside the workload, and symbolic links
- * never lead outside. Implemented in agent/scheduling/forwarding/file_service.ts.
+ * never lead outside. Implemented in agent/calls/file_service.ts.
  *
  * @generated from service hypercore.v1.FileService
  */
@@ -285,7 +285,7 @@ export const FileService: GenService<{
   serviceDesc(file_hypercore_v1_files, 0);
 
 /**
- * One regular file, for GET and PUT of /files. Only between nodes. Implemented in agent/scheduling/forwarding/single_files.ts.
+ * One regular file, for GET and PUT of /files. Only between nodes. Implemented in agent/calls/single_files.ts.
  *
  * @generated from service hypercore.v1.SingleFileService
  */

@@ -598,7 +598,7 @@ export const NodeLogSchema: GenMessage<NodeLog> = /*@__PURE__*/
 
 /**
  * The logs of applications, services and workloads, including the logs of containers that were replaced, moved or removed. Every node
- * answers for the whole cluster. Implemented in agent/scheduling/logs/.
+ * answers for the whole cluster. Implemented in agent/operations/logs/.
  *
  * @generated from service hypercore.v1.LogService
  */

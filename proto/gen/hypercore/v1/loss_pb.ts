@@ -1316,7 +1316,7 @@ export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PUR
 
 /**
  * Forecasts the effects of losing a node, and recovers from such a loss. Implemented in
- * agent/operations/loss/loss_service.ts.
+ * agent/operations/node_lost/loss_service.ts.
  *
  * @generated from service hypercore.v1.LossService
  */

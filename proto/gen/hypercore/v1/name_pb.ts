@@ -56,7 +56,7 @@ export const FindNameResponseSchema: GenMessage<FindNameResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_name, 1);
 
 /**
- * Tells what a name refers to in the cluster. Implemented in agent/scheduling/forwarding/.
+ * Tells what a name refers to in the cluster. Implemented in agent/calls/.
  *
  * @generated from service hypercore.v1.NameService
  */

@@ -396,7 +396,7 @@ export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@_
 
 /**
  * Lets other nodes inspect files in seeded volumes, which were filled with files from a Compose project.
- * Implemented in agent/scheduling/apps/origins/seeded_files.ts.
+ * Implemented in agent/apps/origins/seeded_files.ts.
  *
  * @generated from service hypercore.v1.FilledFileService
  */

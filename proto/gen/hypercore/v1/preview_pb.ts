@@ -163,7 +163,7 @@ export const QuestionSchema: GenMessage<Question> = /*@__PURE__*/
 /**
  * Says what an action would do, without doing it. A call fails with the action's own error if the agent knows
  * in advance that it would reject the action. The calls for applications take the request of the call with the
- * same name in AppService. Implemented in agent/scheduling/apps/previews/.
+ * same name in AppService. Implemented in agent/apps/previews/.
  *
  * @generated from service hypercore.v1.PreviewService
  */

@@ -51,7 +51,7 @@ export const GetProtectionsResponseSchema: GenMessage<GetProtectionsResponse> = 
 
 /**
  * Lets members check which route protections another node's proxy applies. Implemented in
- * agent/cluster/state/routing/route_protections.ts.
+ * agent/cluster/routes/route_protections.ts.
  *
  * @generated from service hypercore.v1.RouteService
  */

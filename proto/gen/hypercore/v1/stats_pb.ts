@@ -136,7 +136,7 @@ export const WorkloadStatsSchema: GenMessage<WorkloadStats> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_stats, 2);
 
 /**
- * Resource use of running workloads. Implemented in agent/scheduling/forwarding/stats_service.ts.
+ * Resource use of running workloads. Implemented in agent/calls/stats_service.ts.
  *
  * @generated from service hypercore.v1.StatsService
  */

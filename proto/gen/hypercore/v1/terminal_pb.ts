@@ -75,7 +75,7 @@ export const SendTerminalResponseSchema: GenMessage<SendTerminalResponse> = /*@_
 
 /**
  * Runs interactive commands in workloads for browsers, which cannot use WorkloadService.Exec because they
- * cannot stream requests. Implemented in agent/scheduling/forwarding/terminal_service.ts.
+ * cannot stream requests. Implemented in agent/calls/terminal_service.ts.
  *
  * @generated from service hypercore.v1.TerminalService
  */

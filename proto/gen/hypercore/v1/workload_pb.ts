@@ -1047,7 +1047,7 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
 /**
  * Operations on workloads, besides the four RPCs of ClusterService that the upstream Go implementation
  * defines. Each `id` field accepts an id or a name. Implemented in
- * agent/scheduling/forwarding/workload_service.ts.
+ * agent/calls/workload_service.ts.
  *
  * @generated from service hypercore.v1.WorkloadService
  */

@@ -683,7 +683,7 @@ export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
 
 /**
  * Says why a service cannot leave its application's home node, which has the project directory. See
- * agent/scheduling/apps/home_node/staying_services.ts.
+ * agent/apps/home_node/staying_services.ts.
  *
  * @generated from message cluster.services.api.HomeTie
  */
@@ -2945,7 +2945,7 @@ export const RankSchema: GenEnum<Rank> = /*@__PURE__*/
 
 /**
  * The four RPCs that the upstream Go implementation of Hypercore defines. Each node answers them for the
- * whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
+ * whole cluster. Implemented in agent/calls/cluster_calls.ts.
  *
  * @generated from service cluster.services.api.ClusterService
  */

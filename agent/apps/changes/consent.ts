@@ -1,0 +1,30 @@
+/** The risks of a change that need the user's consent, with the questions that the CLI and the dashboard ask. */
+
+import type { ErrorTag } from "../../../runtime/lib/error_tags.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+
+/** The fields of a request with which a client accepts a risky image, a weaker route or a second writer. */
+export interface ChangeConsent {
+  acceptsLaterData?: boolean;
+  trustsLoadedImages?: boolean;
+  acceptsWeakerRoutes?: boolean;
+  allowsSharedWrites?: boolean;
+}
+
+export const CONSENT_QUESTIONS: readonly { tag: ErrorTag; field: keyof ChangeConsent; text: string }[] = [
+  { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
+  { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
+  { tag: "weaker-routes", field: "acceptsWeakerRoutes", text: "Weaken these protections?" },
+  { tag: "shared-writes", field: "allowsSharedWrites", text: "Let the replicas write to the same data?" },
+];
+
+/** Rejects a change that lacks a consent. */
+export class MissingConsent extends RuntimeError {
+  /** The part of the message that helps to decide, without the flag that gives the consent. */
+  readonly explanation: string;
+
+  constructor(message: string, { tag, explanation }: { tag: ErrorTag; explanation: string }) {
+    super("precondition", message, { tag });
+    this.explanation = explanation;
+  }
+}

@@ -1,0 +1,39 @@
+import type { FileAccess } from "../../runtime/files/file_access.ts";
+import { isVm } from "../spec/vm.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+
+/**
+ * Wraps file access so that a microVM is kept awake during each operation, because only its guest can copy
+ * files. `get` and `put` also wake sleeping containers.
+ */
+export function awakeFiles(
+  files: FileAccess,
+  manager: Pick<WorkloadManager, "find" | "keepAwake">,
+): FileAccess {
+  const keepAwake = (id: string) => {
+    const workload = manager.find(id);
+    return workload && isVm(workload.spec) ? manager.keepAwake(id) : undefined;
+  };
+  return {
+    async typeOf(id, path) {
+      using _awake = await keepAwake(id);
+      return await files.typeOf(id, path);
+    },
+    async *read(id, path, options) {
+      using _awake = await keepAwake(id);
+      yield* files.read(id, path, options);
+    },
+    async write(id, path, options) {
+      using _awake = await keepAwake(id);
+      await files.write(id, path, options);
+    },
+    async *get(id, path, options) {
+      using _awake = await manager.keepAwake(id);
+      yield* files.get(id, path, options);
+    },
+    async put(id, path, upload) {
+      using _awake = await manager.keepAwake(id);
+      await files.put(id, path, upload);
+    },
+  };
+}

@@ -1,0 +1,58 @@
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "./cluster_core.ts";
+import type { NodeSummary } from "./reads.ts";
+import { TAG } from "./tags.ts";
+
+/** The feature level from which a node knows the spare copies of volumes. */
+export const SPARE_LEVEL = 2;
+/** The feature level from which a node keeps named volumes when it removes a workload with its volumes. */
+export const KEEPS_NAMED_VOLUMES_LEVEL = 2;
+/** The feature level from which a node keeps the URLs of bare ports private. */
+export const PRIVATE_URLS_LEVEL = 2;
+/** The feature level from which a node encrypts the labels in its state, and decrypts those of others. */
+export const SEALED_LABELS_LEVEL = 2;
+/** The feature level from which a node keeps closed ports closed to public addresses. */
+export const CLOSED_PORTS_LEVEL = 2;
+/** The feature level from which a node inherits settings from the cluster's first node. */
+export const INHERITED_SETTINGS_LEVEL = 2;
+/** The feature level from which a node deletes its logs and builds of a purged scope. */
+export const SCOPE_PURGE_LEVEL = 2;
+/** The feature level from which a node accepts `runs` in the checkpoint of a proof log. */
+export const CHECKPOINT_RUNS_LEVEL = 2;
+/** The feature level from which a node lets a scheduled job mount the volumes of others. */
+export const BORROWED_VOLUMES_LEVEL = 2;
+/** The feature level from which a node keeps the spare of any image that can fail over. */
+export const SPARE_IMAGES_LEVEL = 2;
+
+/** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
+export function featureLevelOf(tags: Readonly<Record<string, string>>): number {
+  return Number(tags[TAG.featureLevel] ?? 0);
+}
+
+/**
+ * Returns the other members whose feature level is below `level`. A member that is down or whose agent is
+ * stopped counts with the release that it last announced.
+ */
+export function membersBelow(core: Pick<ClusterCore, "nodes" | "isMember">, level: number): NodeSummary[] {
+  return core.nodes().filter(({ id, isSelf, kind, life, header }) =>
+    !isSelf && kind === "hypercore" && (life !== "left" || core.isMember(id)) && header !== undefined &&
+    featureLevelOf(header.tags) < level
+  );
+}
+
+/**
+ * Throws `precondition` if a member is below the feature `level`, and so would ignore or reject `feature`. By default,
+ * that is release 0.4.0. `action` and `feature` are for the message, such as `deploy "shop"` and `"docker-socket"`.
+ */
+export function requireUpgraded(
+  core: Pick<ClusterCore, "nodes" | "isMember">,
+  { action, feature, level = 1 }: { action: string; feature: string; level?: number },
+): void {
+  const outdated = membersBelow(core, level);
+  if (outdated.length === 0) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot ${action}: ${feature} needs a newer release of Hypercore on every node; first upgrade ` +
+      outdated.map(({ name }) => name).sort().join(", "),
+  );
+}
