@@ -65,7 +65,8 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
     "history",
     "alerts",
     "removal",
-    "loss",
+    "node_lost",
+    "check",
     "connectivity",
     "admin",
     "backup_files",
@@ -74,13 +75,16 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
     "offsite",
     "trial",
     "settings",
+    "logs",
   ],
-  scheduling: ["docker_socket", "logs", "apps", "forwarding", "moves", "placement", "cron"],
+  apps: [],
+  calls: [],
+  scheduling: ["moves", "placement", "cron"],
   storage: ["managed_directories", "mirrors", "backups", "images", "volumes"],
   network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
   trust: ["usage", "proof", "beacon", "policy"],
   workloads: [],
-  cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
+  cluster: ["state", "routes", "core", "secrets", "members", "subnets", "peer", "records"],
 };
 
 /** What all subsystems may import, from the top down. */
@@ -96,21 +100,26 @@ const AGENT_ORDER: readonly string[] = [
   ...GROUND_FLOOR,
 ];
 
-/** The layers of cli/commands/apps/, from the top down: each may import only from itself and those after it. "." has the commands. */
-const APPS_LAYERS = [
-  ".",
-  "checkout",
-  "steps",
-  "journal",
-  "data",
-  "images",
-  "plan",
-  "mounts",
-  "project",
-  "consent",
-  "rollout",
-  "deployment",
-];
+/**
+ * The floors of other directories, from the top down: each may import only from itself and those after it. A floor is a
+ * subdirectory or a file, and "." stands for the files that are not listed.
+ */
+const FLOORS: Record<string, readonly string[]> = {
+  "cli/commands/apps": [
+    ".",
+    "checkout",
+    "steps",
+    "journal",
+    "data",
+    "images",
+    "plan",
+    "mounts",
+    "project",
+    "consent",
+    "rollout",
+    "deployment",
+  ],
+};
 
 /** Pattern of side effects that are forbidden in decision cores: sockets, clocks, randomness. */
 const IMPURE =
@@ -168,20 +177,32 @@ Deno.test("imports inside agent/ follow the order of subsystems and features", (
   assert.equal(isUpward("agent/storage/mirrors/mod.ts", "agent/storage/mod.ts"), true);
 });
 
-Deno.test("imports inside cli/commands/apps/ follow the order of its layers", () => {
-  const wrong = code.flatMap(({ path, text }) =>
-    imports(path, text).filter((target) => isUpwardInApps(path, target)).map((target) =>
-      `${path} imports ${target}`
-    )
-  );
-  assert.deepEqual(wrong, []);
+for (const directory of Object.keys(FLOORS)) {
+  Deno.test(`imports inside ${directory}/ follow the order of its floors`, () => {
+    const wrong = code.flatMap(({ path, text }) =>
+      imports(path, text).filter((target) => isUpwardIn(directory, path, target)).map((target) =>
+        `${path} imports ${target}`
+      )
+    );
+    assert.deepEqual(wrong, []);
+    assert.deepEqual(FLOORS[directory].filter((floor) => !existsSync(join(ROOT, directory, floor))), []);
+  });
+}
+
+Deno.test("imports that lead to a higher floor are detected", () => {
   const apps = "cli/commands/apps";
-  assert.equal(isUpwardInApps(`${apps}/mounts/mod.ts`, `${apps}/steps/plan.ts`), true);
-  assert.equal(isUpwardInApps(`${apps}/steps/plan.ts`, `${apps}/up.ts`), true);
-  assert.equal(isUpwardInApps(`${apps}/steps/plan.ts`, `${apps}/mounts/mod.ts`), false);
-  assert.throws(() => isUpwardInApps(`${apps}/misc/a.ts`, "cli/io.ts"), /misc/);
-  const header = code.find(({ path }) => path === `${apps}/mod.ts`)!.text.match(HEADER)![0];
-  assert.deepEqual([...header.matchAll(/^ \* - (\w+)\//gm)].map(([, name]) => name), APPS_LAYERS.slice(1));
+  assert.equal(isUpwardIn(apps, `${apps}/mounts/mod.ts`, `${apps}/steps/plan.ts`), true);
+  assert.equal(isUpwardIn(apps, `${apps}/steps/plan.ts`, `${apps}/up.ts`), true);
+  assert.equal(isUpwardIn(apps, `${apps}/steps/plan.ts`, `${apps}/mounts/mod.ts`), false);
+  assert.throws(() => isUpwardIn(apps, `${apps}/misc/a.ts`, "cli/io.ts"), /misc/);
+});
+
+Deno.test("the mod.ts of a directory with floors names its subdirectories in their order", () => {
+  for (const [directory, floors] of Object.entries(FLOORS)) {
+    const header = code.find(({ path }) => path === `${directory}/mod.ts`)!.text.match(HEADER)![0];
+    const named = [...header.matchAll(/^ \* - (\w+)\//gm)].map(([, name]) => name);
+    assert.deepEqual(named, floors.filter((floor) => !floor.includes(".")), directory);
+  }
 });
 
 Deno.test("up loads the migration in one place, and only when it is needed", () => {
@@ -279,7 +300,7 @@ Deno.test("commands read the files of a project only through openPath", () => {
     /(?<!import \{ ((exists|l?stat|statfs|readdir)Sync,? )+\} from )"node:fs\b/,
   ];
   const readers = code.filter(({ path, text }) =>
-    /^cli\/(compose\/|commands\/(apps\/|migration\/|lifecycle\/|project\.ts))/.test(path) &&
+    /^cli\/(compose\/|commands\/(apps\/|migration\/|project\.ts))/.test(path) &&
     ways.some((way) => way.test(withoutComments(text)))
   );
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
@@ -360,7 +381,8 @@ Deno.test("the policy engine has no side effects", () => {
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
   const cores = code.filter(({ path }) =>
-    /^agent\/\w+\/(apps(\/\w+)?|ingress|state|loss|records|volumes|moves|placement)\/core\//.test(path)
+    /^agent\/(apps(\/\w+)*|cluster|\w+\/(ingress|check|node_lost|records|volumes|moves|placement))\/core\//
+      .test(path)
   );
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>
@@ -456,13 +478,15 @@ function isUpward(path: string, target: string): boolean {
   return from !== undefined && to !== undefined && to < from;
 }
 
-/** Reports whether an import inside cli/commands/apps/ leads to a higher layer. */
-function isUpwardInApps(path: string, target: string): boolean {
+/** Reports whether an import inside a directory of {@linkcode FLOORS} leads to a higher floor. */
+function isUpwardIn(directory: string, path: string, target: string): boolean {
+  const floors = FLOORS[directory];
   const [from, to] = [path, target].map((each) => {
-    if (!each.startsWith("cli/commands/apps/")) return undefined;
-    const [layer] = dirname(each.slice("cli/commands/apps/".length)).split("/");
-    assert.ok(APPS_LAYERS.includes(layer), `${each} has no place in APPS_LAYERS`);
-    return APPS_LAYERS.indexOf(layer);
+    if (!each.startsWith(`${directory}/`)) return undefined;
+    const [name, ...rest] = relative(directory, each).split("/");
+    const at = floors.indexOf(rest.length > 0 || floors.includes(name) ? name : ".");
+    assert.notEqual(at, -1, `${each} has no place in FLOORS`);
+    return at;
   });
   return from !== undefined && to !== undefined && to < from;
 }
