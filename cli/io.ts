@@ -5,7 +5,7 @@ import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
 import { reenterDirectory, workingDirectoryPath } from "../runtime/lib/processes.ts";
 import { decodeText } from "../runtime/lib/text_files/decode.ts";
-import { portOwners, type ServerAddress } from "./client/port_owners.ts";
+import { portOwners, type ServerAddress } from "./port_owners.ts";
 import { CommandError, exitCode, UsageError } from "./exit.ts";
 
 /**

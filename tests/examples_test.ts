@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { API_CA_FILE } from "../agent/api/tls/own_certificate.ts";
-import { parseHac } from "../cli/commands/workloads/hac.ts";
+import { parseHac } from "../cli/parse/hac.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 const MONITORING = `${ROOT}examples/monitoring`;

@@ -235,7 +235,9 @@ Deno.test("a small program can load neither the agent nor the code that deploys 
   }
   const unwanted = /^(agent\/agent\.ts|cli\/compose\/(mod\.ts|service\/)|cli\/commands\/(mod\.ts|apps\/))/;
   // `exec` reads the stored consent, to check that the project's name is the user's own.
-  assert.deepEqual([...loaded].filter((path) => unwanted.test(path)), ["cli/commands/apps/consent/state.ts"]);
+  assert.deepEqual([...loaded].filter((path) => unwanted.test(path)), [
+    "cli/current_project/stored_consent.ts",
+  ]);
 });
 
 Deno.test("each subsystem has a mod.ts that says what it is for, and names its features", () => {
@@ -305,14 +307,14 @@ Deno.test("commands read the files of a project only through openPath", () => {
   );
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
     // These read the user's own state, the data directory, or files of the system and of Docker.
-    "cli/commands/apps/consent/state.ts",
+    "cli/current_project/stored_consent.ts",
     "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
     "cli/commands/apps/deployment/notes.ts",
     "cli/commands/apps/deployment/root.ts",
     "cli/commands/apps/journal/files.ts",
-    "cli/commands/migration/docker/engine.ts",
-    "cli/commands/migration/docker/shares.ts",
+    "cli/commands/apps/docker_engine/engine.ts",
+    "cli/commands/apps/docker_engine/shares.ts",
     "cli/commands/migration/from_docker/left_mounts.ts",
     "cli/commands/migration/from_docker/survey.ts",
   ]);
@@ -323,8 +325,8 @@ Deno.test("only grantConsent stores consent, and each command that reviews it ca
     code.filter(({ path, text }) => path.startsWith("cli/") && pattern.test(withoutComments(text)))
       .map(({ path }) => path).sort();
   const storing = having(/kind: "consent"|\/consent\/\$/);
-  assert.deepEqual(storing, ["cli/commands/apps/consent/mod.ts", "cli/commands/apps/consent/state.ts"]);
-  assert.ok(!having(/\bwrite\w*\(/).includes("cli/commands/apps/consent/state.ts"));
+  assert.deepEqual(storing, ["cli/commands/apps/consent/mod.ts", "cli/current_project/stored_consent.ts"]);
+  assert.ok(!having(/\bwrite\w*\(/).includes("cli/current_project/stored_consent.ts"));
   const granting = having(/\bgrantConsent\(/);
   assert.deepEqual(having(/(?<!function )\breviewConsent\(/).filter((path) => !granting.includes(path)), []);
   assert.deepEqual(

@@ -1,7 +1,7 @@
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import { CommandError, exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
-import type { ServerAddress } from "./port_owners.ts";
+import type { ServerAddress } from "../port_owners.ts";
 
 /**
  * Throws {@linkcode CommandError} unless a port on loopback belongs to root, as the agent's does, or to the

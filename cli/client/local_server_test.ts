@@ -3,7 +3,7 @@ import { against } from "../testing/against.ts";
 import { serveFakeApi } from "../testing/fake_api.ts";
 import { runCli } from "../testing/run_cli.ts";
 import { openHttp2Api } from "./http2_api.ts";
-import { portOwners, type ServerAddress } from "./port_owners.ts";
+import { portOwners, type ServerAddress } from "../port_owners.ts";
 
 const STRANGER = 54_321;
 

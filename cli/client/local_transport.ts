@@ -18,7 +18,7 @@ import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Io } from "../io.ts";
 import { Http2Exchange } from "./http2_exchange.ts";
 import { messageParts } from "./message_parts.ts";
-import type { ServerAddress } from "./port_owners.ts";
+import type { ServerAddress } from "../port_owners.ts";
 
 /** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
 export const PING_INTERVAL_MS = 30_000;

@@ -27,7 +27,7 @@ import type { Http2Api } from "./http2_api.ts";
 import { TlsRequiredError } from "./http2_exchange.ts";
 import { checkLocalServer } from "./local_server.ts";
 import { localTransport } from "./local_transport.ts";
-import type { ServerAddress } from "./port_owners.ts";
+import type { ServerAddress } from "../port_owners.ts";
 import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";

@@ -10,7 +10,7 @@ import type { Io } from "../io.ts";
 import { workloadsJson } from "../output/json.ts";
 import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
-import { findProject, resolveNames } from "./project.ts";
+import { findProject, resolveNames } from "../current_project/mod.ts";
 
 /** Timeout of the API call, in milliseconds. It is short because the shell blocks during completion. */
 const TIMEOUT_MS = 2_000;

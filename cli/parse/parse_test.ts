@@ -5,7 +5,7 @@ import { PublishedPortSchema } from "../../proto/gen/cluster/services/api/cluste
 import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { parseBackupPolicy } from "./backup.ts";
 import { parsePointInTime } from "./duration.ts";
-import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
+import { parseSecurityOpt, parseUlimit } from "../options/spawn.ts";
 import { isHostName } from "../../runtime/lib/hosts.ts";
 import { parseAdvertiseAddress, parseHostPort } from "./host_port.ts";
 import {

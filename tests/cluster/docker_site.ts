@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { RootAccess } from "../../agent/node/root_access.ts";
-import { dockerVolume } from "../../cli/commands/migration/docker/testing.ts";
+import { dockerVolume } from "../../cli/commands/apps/docker_engine/testing.ts";
 import { type CliResult, runCli } from "../../cli/testing/run_cli.ts";
 import { write } from "../support/write_file.ts";
 import type { MountingNodes } from "./mounting_nodes.ts";

@@ -10,7 +10,7 @@ import { withRollbackGrants } from "./consent/withdrawal.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { withChangeConsent } from "./rollout/change_consent.ts";
 import { followRollout, type Rollout } from "./rollout/rollout.ts";
-import { findProject, type Lookup, resolveApplication, resolveName } from "../project.ts";
+import { findProject, type Lookup, resolveApplication, resolveName } from "../../current_project/mod.ts";
 
 type Options = ClientOptions & { verbose?: true; json?: true };
 

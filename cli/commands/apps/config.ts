@@ -7,7 +7,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, printable } from "../../output/mod.ts";
-import { composeInput } from "../project.ts";
+import { composeInput } from "../../current_project/mod.ts";
 import { readProject, selectServices } from "./project/read_project.ts";
 
 const LISTS = ["services", "volumes", "networks", "profiles", "images"] as const;

@@ -4,7 +4,7 @@ import { shellWords } from "../../compose/service/shell_words.ts";
 import type { ComposeInput } from "../../compose/types.ts";
 import { entriesOf, entryOf } from "../../compose/value.ts";
 import { UsageError } from "../../exit.ts";
-import type { SpawnMessage } from "../workloads/spawn_options.ts";
+import type { SpawnMessage } from "../../options/spawn.ts";
 
 /**
  * Interprets the flags of `run SERVICE` as Compose does, where that differs from `docker run`: `--entrypoint`

@@ -14,7 +14,7 @@ import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines } from "../../output/mod.ts";
-import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
+import type { RunOptions, SpawnMessage } from "../../options/spawn.ts";
 import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { buildsOf, readProject, selectServices } from "./project/read_project.ts";

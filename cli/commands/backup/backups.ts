@@ -17,7 +17,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { withElapsedTime } from "../../output/elapsed_time.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
-import { resolveApplication } from "../project.ts";
+import { resolveApplication } from "../../current_project/mod.ts";
 
 type Options = ClientOptions & { json?: true; offsite?: true; at?: number };
 

@@ -11,7 +11,7 @@ import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup.ts";
 import { parsePlace } from "../../parse/place.ts";
 import { parseName } from "../../parse/values.ts";
-import { addOffsiteCommands } from "../offsite/mod.ts";
+import { addOffsiteCommands } from "./offsite/mod.ts";
 
 const load = () => import("./backups.ts");
 

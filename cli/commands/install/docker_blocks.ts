@@ -1,8 +1,8 @@
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
-import { DockerEngine } from "../migration/docker/engine.ts";
-import { LABEL, unblockCommands } from "../migration/docker/network_block.ts";
+import { DockerEngine } from "../apps/docker_engine/engine.ts";
+import { LABEL, unblockCommands } from "../apps/docker_engine/network_block.ts";
 
 /**
  * Throws {@linkcode CommandError} if `uninstall` would leave migrated projects blocked from starting in

@@ -51,7 +51,7 @@ import {
 } from "./layout.ts";
 import { installPackages } from "./packages.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
-import { checkedProxy, hasProxy, proxyName } from "./proxy.ts";
+import { checkedProxy, hasProxy, proxyName } from "../agent/http_proxy.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";

@@ -3,7 +3,7 @@ import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
-import { unitCommand } from "./unit_command.ts";
+import { unitCommand } from "../../../runtime/lib/wording/unit_command.ts";
 
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";

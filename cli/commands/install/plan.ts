@@ -9,7 +9,7 @@ import {
   SERVICE,
   SHUTDOWN_SERVICE,
 } from "./layout.ts";
-import { withProxy } from "./proxy.ts";
+import { withProxy } from "../agent/http_proxy.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
 export const CACHE_DIR = "/var/cache/hypercore";

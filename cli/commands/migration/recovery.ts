@@ -5,8 +5,8 @@ import { findApplication } from "../../client/names.ts";
 import type { Changes } from "../apps/deployment/changes.ts";
 import type { MigrationRecovery } from "../apps/journal/cleanup_process.ts";
 import { type Undo, undoChanges } from "../apps/journal/undo.ts";
-import { restoreDockerBlock } from "./docker/docker_block.ts";
-import { DockerEngine } from "./docker/engine.ts";
+import { restoreDockerBlock } from "../apps/docker_engine/docker_block.ts";
+import { DockerEngine } from "../apps/docker_engine/engine.ts";
 import { returnToDocker } from "./from_docker/undo.ts";
 import { completeMigrationsToDocker, removeRemaining } from "./to_docker/completion.ts";
 

@@ -9,7 +9,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTime, printable } from "../../output/mod.ts";
-import { resolveNames } from "../project.ts";
+import { resolveNames } from "../../current_project/mod.ts";
 
 /** Number of past events to request, which is the maximum that the agent returns. */
 const PAST_EVENTS = 10_000;

@@ -9,7 +9,7 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { MOVING, showProgress } from "../../client/operations.ts";
 import { WorkloadNames } from "../../client/names.ts";
-import { resolveName } from "../project.ts";
+import { resolveName } from "../../current_project/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { fetchPreview, printPreview } from "../../client/previews.ts";
 

@@ -121,7 +121,7 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
         if (app !== undefined) {
           throw new UsageError("--safe-to-reboot checks the whole cluster, so leave out the name");
         }
-        const { waitUntilSafeToReboot } = await import("./safe_to_reboot.ts");
+        const { waitUntilSafeToReboot } = await import("../monitoring/safe_to_reboot.ts");
         return finish(await waitUntilSafeToReboot(options, io));
       }
       if (options.timeout !== undefined) throw new UsageError("--timeout needs --safe-to-reboot");

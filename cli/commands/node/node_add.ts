@@ -15,11 +15,11 @@ import type { SshDestination } from "../../parse/ssh_destination.ts";
 import { versionInfo } from "../../version.ts";
 import { ownExecutable, readCandidate } from "../install/executable.ts";
 import { dataDirProblem } from "../install/layout.ts";
-import { assignments } from "../install/proxy.ts";
+import { assignments } from "../agent/http_proxy.ts";
 import { joinText } from "./join.ts";
 import { ingressFlagsForNode } from "./node_ingress.ts";
 import { proxyForNode } from "./node_proxy.ts";
-import { makeUploadDirectory, SshLogin } from "./ssh_login.ts";
+import { makeUploadDirectory, SshLogin } from "../../client/ssh_login.ts";
 
 /** Lifetime of the join token, in milliseconds. Long enough to install packages on the new node. */
 const TOKEN_TTL_MS = 3_600_000n;

@@ -5,7 +5,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { networkOf } from "../../../runtime/network/floating/networks.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import type { SshLogin } from "./ssh_login.ts";
+import type { SshLogin } from "../../client/ssh_login.ts";
 
 /**
  * Returns the `install` flags that let a new node receive the cluster's incoming traffic. They

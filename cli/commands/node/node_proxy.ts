@@ -2,8 +2,8 @@ import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { PROXY_VARIABLES, type ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
 import type { Io } from "../../io.ts";
 import { installedSettings } from "../../options/settings.ts";
-import { checkedProxy } from "../install/proxy.ts";
-import type { SshLogin } from "./ssh_login.ts";
+import { checkedProxy } from "../agent/http_proxy.ts";
+import type { SshLogin } from "../../client/ssh_login.ts";
 
 /**
  * Returns the HTTP proxy settings for a new node. In order of preference, they come from the ssh login on

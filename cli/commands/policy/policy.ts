@@ -14,8 +14,8 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTable, formatTime, printable } from "../../output/mod.ts";
 import type { PortTarget } from "../../parse/values.ts";
-import { spawnRequest } from "../workloads/spawn_options.ts";
-import { readPolicy } from "./policy_file.ts";
+import { spawnRequest } from "../../options/spawn.ts";
+import { readPolicy } from "../../options/policy_file.ts";
 
 /** Runs `hypercore policy check FILE…`. Prints all problems with their lines, and exits with 1 if there are any. */
 export async function policyCheck(

@@ -10,7 +10,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import type { SshDestination } from "../../parse/ssh_destination.ts";
-import { localLogin, SshLogin } from "../node/ssh_login.ts";
+import { localLogin, SshLogin } from "../../client/ssh_login.ts";
 import { type Description, NodeSession } from "./node_session.ts";
 
 /** The flags that say how to log in to the nodes. */

@@ -3,7 +3,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { type Login, makeUploadDirectory } from "../node/ssh_login.ts";
+import { type Login, makeUploadDirectory } from "../../client/ssh_login.ts";
 import type { Candidate } from "../install/executable.ts";
 import { executablePath, PACKAGE_LAYOUT } from "../install/layout.ts";
 

@@ -9,7 +9,7 @@ import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
-import { resolveName } from "../project.ts";
+import { resolveName } from "../../current_project/mod.ts";
 
 export interface AttachCommandOptions extends ClientOptions {
   stdin: boolean;

@@ -20,8 +20,8 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
-import { awayDirectory } from "../away_directory.ts";
-import { resolveNames } from "../project.ts";
+import { awayDirectory } from "../../current_project/away_directory.ts";
+import { resolveNames } from "../../current_project/mod.ts";
 import { findManagedPath } from "../volumes/paths.ts";
 import {
   type Copy,

@@ -7,13 +7,13 @@ import { fileProblem } from "../../compose/local_files.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { extract, type ExtractOptions, pack } from "../../local_tar.ts";
+import { extract, type ExtractOptions, pack } from "../../file_transfer/local_tar.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
-import { resolveNames } from "../project.ts";
+import { resolveNames } from "../../current_project/mod.ts";
 
 export interface CopyOptions extends ClientOptions {
   /** Whether to keep the owners and permissions of files. */

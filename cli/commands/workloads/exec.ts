@@ -11,7 +11,7 @@ import { readEnvironment } from "./environment.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { resolveName } from "../project.ts";
+import { resolveName } from "../../current_project/mod.ts";
 
 export interface ExecCommandOptions extends ClientOptions {
   id?: string;

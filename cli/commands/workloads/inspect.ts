@@ -8,7 +8,7 @@ import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
 import { portsText, restartsText, statusText, urlText } from "./list.ts";
-import { resolveName } from "../project.ts";
+import { resolveName } from "../../current_project/mod.ts";
 
 /** Maximum length of a value that `hypercore inspect` prints without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;

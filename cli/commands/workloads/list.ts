@@ -9,7 +9,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { composeJson, composeState } from "../../output/compose_json.ts";
 import { type ScheduleJson, type WorkloadJson, workloadsJson } from "../../output/json.ts";
 import { formatAge, formatLines, formatTable, printable, terminalWidth } from "../../output/mod.ts";
-import { outlineOfFiles, resolveNames } from "../project.ts";
+import { outlineOfFiles, resolveNames } from "../../current_project/mod.ts";
 
 interface ListOptions extends ClientOptions {
   allApps?: true;

@@ -14,7 +14,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import { resolveNames } from "../project.ts";
+import { resolveNames } from "../../current_project/mod.ts";
 import { LogPrinter } from "./log_printer.ts";
 
 export interface LogsOptions extends ClientOptions {

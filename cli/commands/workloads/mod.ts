@@ -9,7 +9,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addClientOptions } from "../../options/mod.ts";
 import { addList, addLogs } from "./everyday.ts";
-import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
+import { addRunOptions, addSpawnOptions } from "../../options/spawn.ts";
 
 /**
  * Adds the commands `spawn`, `list` and `logs` to `parent`, which is the top level or, as in the upstream Go

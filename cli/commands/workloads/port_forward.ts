@@ -9,7 +9,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import { resolveName } from "../project.ts";
+import { resolveName } from "../../current_project/mod.ts";
 
 /** A port of a workload, and how to reach it. */
 interface Destination {

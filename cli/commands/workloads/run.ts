@@ -6,14 +6,14 @@ import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { readPolicy } from "../policy/policy_file.ts";
+import { readPolicy } from "../../options/policy_file.ts";
 import { attachCall } from "./attach.ts";
 import { readEnvironment } from "./environment.ts";
 import { failureCode } from "./exec.ts";
 import { detachKeysOf, runSession, type SessionEnd, streamsOf } from "./session.ts";
 import { imageArgument, startWorkload } from "./spawn.ts";
-import { type RunOptions, securityRequest, spawnRequest } from "./spawn_options.ts";
-import { composeInput, findProject, type Lookup } from "../project.ts";
+import { type RunOptions, securityRequest, spawnRequest } from "../../options/spawn.ts";
+import { composeInput, findProject, type Lookup } from "../../current_project/mod.ts";
 
 /** Runs `hypercore run SERVICE|IMAGE [ARG…]`. Exits with the exit code of the container's process. */
 export async function run(

@@ -15,11 +15,11 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { parseImageRef, type PortTarget } from "../../parse/values.ts";
-import { readPolicy } from "../policy/policy_file.ts";
+import { readPolicy } from "../../options/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
 import { withChangeConsent } from "../apps/rollout/change_consent.ts";
-import { type HacFile, hacWarnings, parseHac } from "./hac.ts";
-import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "./spawn_options.ts";
+import { type HacFile, hacWarnings, parseHac } from "../../parse/hac.ts";
+import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "../../options/spawn.ts";
 
 /** Default file for the workload description, read if neither `--hac` nor an image is given. */
 const DEFAULT_HAC = "hac.toml";

@@ -10,7 +10,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatBytes, formatTable, printable, terminalWidth } from "../../output/mod.ts";
-import { resolveNames } from "../project.ts";
+import { resolveNames } from "../../current_project/mod.ts";
 
 /** Sampling interval for CPU usage, in milliseconds. */
 const INTERVAL_MS = 1_000;

@@ -1,6 +1,6 @@
 /** Tests where and when services with network shares run. The nodes' container engines are fakes, which mount nothing. */
 import assert from "node:assert/strict";
-import { dockerVolume } from "../../../cli/commands/migration/docker/testing.ts";
+import { dockerVolume } from "../../../cli/commands/apps/docker_engine/testing.ts";
 import { runCli } from "../../../cli/testing/run_cli.ts";
 import type { ContainerSpec } from "../../../runtime/engine.ts";
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";

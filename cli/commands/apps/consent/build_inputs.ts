@@ -10,7 +10,7 @@ import { fileProblem } from "../../../compose/local_files.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
 import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
-import { extract, pack } from "../../../local_tar.ts";
+import { extract, pack } from "../../../file_transfer/local_tar.ts";
 import { printable } from "../../../output/mod.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
 

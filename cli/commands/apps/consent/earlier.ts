@@ -10,7 +10,7 @@ import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import type { ResolvedPath } from "../../../../runtime/files/resolved_paths.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
-import type { ProjectKey } from "./state.ts";
+import type { ProjectKey } from "../../../current_project/stored_consent.ts";
 
 const ACTION = "Cannot find out whether the application's name is in use";
 /**

@@ -13,7 +13,7 @@ import type { ConsentOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { type Paragraph, textOf } from "../deployment/question.ts";
 import { type Consent, grantName } from "./review.ts";
-import { statePath } from "./state.ts";
+import { statePath } from "../../../current_project/stored_consent.ts";
 
 /** The confirmation prompt of a command. A command asks at most once. */
 interface Question {

@@ -12,7 +12,13 @@ import { printable } from "../../../output/mod.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
-import { type HostMount, keyOf, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
+import {
+  type HostMount,
+  keyOf,
+  type ProjectKey,
+  readConsent,
+  type StoredConsent,
+} from "../../../current_project/stored_consent.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
 
 /**

@@ -15,8 +15,8 @@ import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication, ComposeInput } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
-import { homesOfAccounts } from "../../sudo_user.ts";
-import { type ProjectKey, readConsent, statePath } from "./state.ts";
+import { homesOfAccounts } from "../../../current_project/sudo_user.ts";
+import { type ProjectKey, readConsent, statePath } from "../../../current_project/stored_consent.ts";
 import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 

@@ -24,8 +24,8 @@ import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { isOnNode } from "../deployment/root.ts";
-import { homeOfSudoUser } from "../../sudo_user.ts";
-import { stateDirectory } from "./state.ts";
+import { homeOfSudoUser } from "../../../current_project/sudo_user.ts";
+import { stateDirectory } from "../../../current_project/stored_consent.ts";
 
 /** Context of the command that checks paths or consent. Without `api`, no agent is called. */
 export interface ConsentContext {

@@ -9,7 +9,7 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { stateDirectory } from "../consent/state.ts";
+import { stateDirectory } from "../../../current_project/stored_consent.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
 import type { Changes, Journal } from "../deployment/changes.ts";

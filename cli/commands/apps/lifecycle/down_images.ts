@@ -10,7 +10,7 @@ import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import { readProject, selectServices } from "../project/read_project.ts";
-import { composeInput } from "../../project.ts";
+import { composeInput } from "../../../current_project/mod.ts";
 import { down } from "./stop.ts";
 import type { TargetOptions } from "./targets.ts";
 

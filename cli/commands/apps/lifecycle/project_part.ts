@@ -4,7 +4,7 @@
  */
 
 import type { AppState, ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { type Lookup, outlineOfFiles } from "../../project.ts";
+import { type Lookup, outlineOfFiles } from "../../../current_project/mod.ts";
 
 /** The deployed services of an application, divided by whether the Compose files select them. */
 export interface ProjectPart {

@@ -32,7 +32,7 @@ import type { ClientOptions, ConsentOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { grantConsent } from "../consent/mod.ts";
 import { consentParagraph, reviewConsent } from "../consent/review.ts";
-import { allowedLinks } from "../consent/state.ts";
+import { allowedLinks } from "../../../current_project/stored_consent.ts";
 import { Writers } from "../consent/writers.ts";
 import { smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
 import { inspectReplicas, requireMounted, staleMountsOf } from "../mounts/replaced.ts";

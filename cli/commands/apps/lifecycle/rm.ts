@@ -4,7 +4,7 @@ import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import { composeState } from "../../../output/compose_json.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { findProject, resolveApplication } from "../../project.ts";
+import { findProject, resolveApplication } from "../../../current_project/mod.ts";
 import { deleteVolumes, isAnonymousOf, type MountingService } from "./service_volumes.ts";
 import { findRemovable, removeTargets } from "./stop.ts";
 import type { Selection, TargetOptions, Targets } from "./targets.ts";

@@ -8,7 +8,7 @@ import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { isSlotVolumeOf, serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { UsageError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { outlineOfFiles } from "../../project.ts";
+import { outlineOfFiles } from "../../../current_project/mod.ts";
 import type { Targets } from "./targets.ts";
 
 type Command = Pick<Targets, "api" | "options" | "io">;

@@ -5,7 +5,7 @@ import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { type ClientOptions, requireId } from "../../../options/mod.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
-import { resolveNames } from "../../project.ts";
+import { resolveNames } from "../../../current_project/mod.ts";
 import { confirmEarlierRemoval } from "./earlier_removal.ts";
 import { projectPart } from "./project_part.ts";
 import { printDone } from "../../../output/done.ts";

@@ -13,7 +13,7 @@ import { fileProblem } from "../../../compose/local_files.ts";
 import { openPath } from "../../../../runtime/files/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
-import { pack } from "../../../local_tar.ts";
+import { pack } from "../../../file_transfer/local_tar.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { digestOfFiles } from "../../../../agent/apps/home_node/path_contents.ts";

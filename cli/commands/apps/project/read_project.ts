@@ -4,8 +4,8 @@ import { UsageError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import { requireFilesHere } from "../../away_directory.ts";
-import { composeInput } from "../../project.ts";
+import { requireFilesHere } from "../../../current_project/away_directory.ts";
+import { composeInput } from "../../../current_project/mod.ts";
 import type { DeployOptions } from "../deployment/deployment.ts";
 import { type DockerMountOptions, readWithUserHome } from "../consent/user_home.ts";
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { type DockerRemains, DockerRemainsSchema } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import type { DockerContainer, DockerVolume } from "../../migration/docker/engine.ts";
-import { dockerContainer, dockerVolume } from "../../migration/docker/testing.ts";
+import type { DockerContainer, DockerVolume } from "../docker_engine/engine.ts";
+import { dockerContainer, dockerVolume } from "../docker_engine/testing.ts";
 import { containersUsing, findDockerLeftovers } from "./docker_leftovers.ts";
 
 /** Docker's state after the migration of the project "shop", with a real directory for its volume. */

@@ -18,8 +18,8 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
-import { hasDockerBlock } from "../../migration/docker/docker_block.ts";
-import { type DockerContainer, DockerEngine, storedContainers } from "../../migration/docker/engine.ts";
+import { hasDockerBlock } from "../docker_engine/docker_block.ts";
+import { type DockerContainer, DockerEngine, storedContainers } from "../docker_engine/engine.ts";
 import {
   containersUsing,
   deleteDockerLeftovers,

@@ -22,7 +22,7 @@ import { loadRecovery } from "../docker.ts";
 import { JOURNALS, openJournals } from "../journal/files.ts";
 import { awaitJournal } from "../journal/cleanup_process.ts";
 import { isRootOnNode } from "../deployment/root.ts";
-import { resolveApplication, resolveNames } from "../../project.ts";
+import { resolveApplication, resolveNames } from "../../../current_project/mod.ts";
 import { deleteLocalData, findLocalData, type PurgeCommand } from "./local_data.ts";
 import { planPurge, type PurgePlan } from "./plan.ts";
 import { deletedRows } from "./rows.ts";

@@ -9,7 +9,7 @@ import { outdatedProblem } from "../../../../agent/apps/origins/mount_rules.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { statePath } from "../consent/state.ts";
+import { statePath } from "../../../current_project/stored_consent.ts";
 import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
 import { NotePrinter } from "../deployment/notes.ts";
 import type { CommandJournal } from "../journal/mod.ts";

@@ -6,14 +6,14 @@
 
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { DockerPlanner } from "../../apps/steps/plan.ts";
-import { hasDockerBlock, removeUnneededDockerBlock } from "../docker/docker_block.ts";
-import { DockerEngine } from "../docker/engine.ts";
-import { confirmFormerVersions } from "../docker/versions.ts";
+import { hasDockerBlock, removeUnneededDockerBlock } from "../../apps/docker_engine/docker_block.ts";
+import { DockerEngine } from "../../apps/docker_engine/engine.ts";
+import { confirmFormerVersions } from "../../apps/docker_engine/versions.ts";
 import { noticeDockerData } from "./notice.ts";
 import { pathsInDocker } from "./other_projects.ts";
 import { blockDocker, planDockerBlock } from "./writers.ts";
 
-export { dockerShares } from "../docker/shares.ts";
+export { dockerShares } from "../../apps/docker_engine/shares.ts";
 export { refuseDockerWriters } from "./writers.ts";
 
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */

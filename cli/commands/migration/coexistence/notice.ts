@@ -17,7 +17,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../../apps/mounts/copy_record.ts";
 import { importCommand } from "../../apps/mounts/left_in_docker.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { dataRoot, type DockerEngine, isEngineStopped } from "../docker/engine.ts";
+import { dataRoot, type DockerEngine, isEngineStopped } from "../../apps/docker_engine/engine.ts";
 import { volumeCopies } from "../from_docker/choices.ts";
 import { mountedVolumes, presentVolumes } from "../from_docker/present.ts";
 import {
@@ -26,7 +26,7 @@ import {
   projectsNamed,
   projectsOf,
   writtenPaths,
-} from "../docker/project.ts";
+} from "../../apps/docker_engine/project.ts";
 
 /** Describes data that a project still has in Docker. */
 interface Finding {

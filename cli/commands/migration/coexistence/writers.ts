@@ -15,9 +15,14 @@ import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { addDockerBlocks, dockerBlockOf, isBlocked } from "../docker/docker_block.ts";
-import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
-import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
+import { addDockerBlocks, dockerBlockOf, isBlocked } from "../../apps/docker_engine/docker_block.ts";
+import {
+  type DockerContainer,
+  DockerEngine,
+  ignoreStopped,
+  storedContainers,
+} from "../../apps/docker_engine/engine.ts";
+import { isOfApplication, labelOf, nameOf, writtenPaths } from "../../apps/docker_engine/project.ts";
 
 /**
  * A deployment or job that root starts on a node, and whose services bind-mount the project's paths directly.

@@ -12,8 +12,8 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { DockerContainer, DockerState, DockerVolume } from "../docker/engine.ts";
-import { type DockerProject, labelOf, nameOf, serviceOf } from "../docker/project.ts";
+import type { DockerContainer, DockerState, DockerVolume } from "../../apps/docker_engine/engine.ts";
+import { type DockerProject, labelOf, nameOf, serviceOf } from "../../apps/docker_engine/project.ts";
 
 /** The inputs of a migration from Docker: the application, and its project in Docker. */
 export interface MigrationSource {

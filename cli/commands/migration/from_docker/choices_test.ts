@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { readFiles } from "../../../compose/testing.ts";
 import { hostnamesOf, type MigrationSource, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
-import type { DockerContainer, DockerVolume } from "../docker/engine.ts";
+import type { DockerContainer, DockerVolume } from "../../apps/docker_engine/engine.ts";
 import { leftMountProblem } from "./left_mounts.ts";
-import { projectsNamed, projectsOf } from "../docker/project.ts";
-import { dockerContainer, dockerVolume } from "../docker/testing.ts";
+import { projectsNamed, projectsOf } from "../../apps/docker_engine/project.ts";
+import { dockerContainer, dockerVolume } from "../../apps/docker_engine/testing.ts";
 
 const [DATA, ONE, TWO] = [
   dockerVolume("shop_data", { project: "shop" }),

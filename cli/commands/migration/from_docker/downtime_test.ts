@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { ApplicationSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
-import { dockerContainer } from "../docker/testing.ts";
+import { dockerContainer } from "../../apps/docker_engine/testing.ts";
 
 /** Returns a project with 1 GiB in each of its services, of which "logs" runs on every node, and 2 GiB in a directory. */
 function shop(copiedEarly: MigratingProject["copiedEarly"], { isRunning = true } = {}): MigratingProject {

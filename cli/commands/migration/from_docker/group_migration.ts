@@ -17,7 +17,7 @@ import type { Migration, Planned } from "../../apps/plan/planned.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
-import type { DockerState } from "../docker/engine.ts";
+import type { DockerState } from "../../apps/docker_engine/engine.ts";
 import { lostRoutes, lostRoutesText } from "../label_routes.ts";
 import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
 import {
@@ -38,7 +38,7 @@ import {
   projectsOf,
   serviceOf,
   writtenPaths,
-} from "../docker/project.ts";
+} from "../../apps/docker_engine/project.ts";
 import { externalProblem } from "./reachability/externals.ts";
 import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";

@@ -12,9 +12,9 @@ import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { pushImage, savedImage } from "../../images/send_images.ts";
-import type { DockerContainer, DockerEngine, DockerImage } from "../docker/engine.ts";
+import type { DockerContainer, DockerEngine, DockerImage } from "../../apps/docker_engine/engine.ts";
 import { containersOf, type MigrationSource } from "./choices.ts";
-import { nameOf, serviceOf } from "../docker/project.ts";
+import { nameOf, serviceOf } from "../../apps/docker_engine/project.ts";
 
 /** A Docker image to import into the cluster, and the services that use it. */
 export interface TakenImage {

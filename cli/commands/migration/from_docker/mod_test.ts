@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { serveFakeApi } from "../../../testing/fake_api.ts";
 import { runCli } from "../../../testing/run_cli.ts";
-import { DockerEngine } from "../docker/engine.ts";
+import { DockerEngine } from "../../apps/docker_engine/engine.ts";
 
 const COMPOSE = 'services: {db: {image: db, volumes: ["data:/data"]}}\nvolumes: {data: }';
 

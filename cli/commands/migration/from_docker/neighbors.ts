@@ -5,8 +5,14 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { LabeledContainer } from "../label_routes.ts";
 import { portsOf } from "./choices.ts";
-import type { DockerContainer, DockerState } from "../docker/engine.ts";
-import { directoriesOf, type DockerProject, labelOf, nameOf, projectsOf } from "../docker/project.ts";
+import type { DockerContainer, DockerState } from "../../apps/docker_engine/engine.ts";
+import {
+  directoriesOf,
+  type DockerProject,
+  labelOf,
+  nameOf,
+  projectsOf,
+} from "../../apps/docker_engine/project.ts";
 
 /** Docker's built-in networks, in which containers cannot reach each other by name. */
 const NAMELESS_NETWORKS = ["bridge", "host", "none"];

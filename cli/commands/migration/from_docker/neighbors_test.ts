@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import type { DockerContainer } from "../docker/engine.ts";
+import type { DockerContainer } from "../../apps/docker_engine/engine.ts";
 import { inStartOrder, neighborsOf } from "./neighbors.ts";
-import { projectsOf } from "../docker/project.ts";
-import { dockerContainer, dockerVolume } from "../docker/testing.ts";
+import { projectsOf } from "../../apps/docker_engine/project.ts";
+import { dockerContainer, dockerVolume } from "../../apps/docker_engine/testing.ts";
 
 function container(
   name: string,

@@ -6,8 +6,8 @@ import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { CopiedDirectory } from "../../apps/deployment/deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type MigrationSource, type VolumeCopy, volumesLeft } from "./choices.ts";
-import type { DockerEngine } from "../docker/engine.ts";
-import { directoriesOf, type DockerProject, nameOf } from "../docker/project.ts";
+import type { DockerEngine } from "../../apps/docker_engine/engine.ts";
+import { directoriesOf, type DockerProject, nameOf } from "../../apps/docker_engine/project.ts";
 import type { Planned } from "../../apps/plan/planned.ts";
 import { type UnmountedFiles, unmountedFilesLines } from "./unmounted_files.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
-import { dockerVolume } from "../docker/testing.ts";
+import { dockerVolume } from "../../apps/docker_engine/testing.ts";
 import { describeMove } from "./mod.ts";
 import type { MigrationPlan } from "./plan.ts";
 

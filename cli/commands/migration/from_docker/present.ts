@@ -16,7 +16,7 @@ import { CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { VolumeSelection } from "../../apps/deployment/changes.ts";
-import { hasDockerBlock } from "../docker/docker_block.ts";
+import { hasDockerBlock } from "../../apps/docker_engine/docker_block.ts";
 
 /**
  * Returns the existing cluster volumes that an application would mount. API errors are passed on unchanged.

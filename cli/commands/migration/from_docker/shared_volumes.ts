@@ -11,8 +11,8 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { Planned } from "../../apps/plan/planned.ts";
 import { mountsOfOthers, sharedVolumePath } from "../../apps/mounts/shared_volumes.ts";
 import { volumeCopies } from "./choices.ts";
-import type { DockerState } from "../docker/engine.ts";
-import type { DockerProject } from "../docker/project.ts";
+import type { DockerState } from "../../apps/docker_engine/engine.ts";
+import type { DockerProject } from "../../apps/docker_engine/project.ts";
 import type { MigrationContext } from "./plan.ts";
 
 /**

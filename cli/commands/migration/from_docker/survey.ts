@@ -9,7 +9,7 @@ import { CommandError } from "../../../exit.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { containersOf, type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
-import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
+import { DockerEngine, type DockerInfo } from "../../apps/docker_engine/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
 import { projectDirectories } from "../coexistence/notice.ts";
@@ -23,7 +23,7 @@ import {
   projectsOf,
   without,
   writtenPaths,
-} from "../docker/project.ts";
+} from "../../apps/docker_engine/project.ts";
 import { findUnmountedFiles } from "./unmounted_files.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
 import { realPath } from "../../../compose/external_access.ts";

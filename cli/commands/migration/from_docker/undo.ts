@@ -10,9 +10,9 @@ import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Undoing } from "../../apps/journal/undo.ts";
 import type { Changes, Journal, StartedMigration } from "../../apps/deployment/changes.ts";
-import { addDockerBlocks, removeDockerBlock } from "../docker/docker_block.ts";
-import { restoreProject } from "../docker/containers.ts";
-import { DockerEngine } from "../docker/engine.ts";
+import { addDockerBlocks, removeDockerBlock } from "../../apps/docker_engine/docker_block.ts";
+import { restoreProject } from "../../apps/docker_engine/containers.ts";
+import { DockerEngine } from "../../apps/docker_engine/engine.ts";
 import { selectedVolumes } from "./present.ts";
 
 /**

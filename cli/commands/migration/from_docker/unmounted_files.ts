@@ -8,8 +8,8 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../../runtime/lib/locks.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import type { DockerContainer, DockerEngine, FileChange } from "../docker/engine.ts";
-import { nameOf } from "../docker/project.ts";
+import type { DockerContainer, DockerEngine, FileChange } from "../../apps/docker_engine/engine.ts";
+import { nameOf } from "../../apps/docker_engine/project.ts";
 
 /** Maximum number of paths that the plan names for one container. */
 export const MAX_PATHS = 10;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { DockerEngine } from "../docker/engine.ts";
-import { dockerContainer, dockerVolume } from "../docker/testing.ts";
+import { DockerEngine } from "../../apps/docker_engine/engine.ts";
+import { dockerContainer, dockerVolume } from "../../apps/docker_engine/testing.ts";
 import { findUnmountedFiles, MAX_PATHS, unmountedFilesLines } from "./unmounted_files.ts";
 
 /** Returns the plan's lines for a container with a volume at /srv/app/data, for which `docker diff` prints `diff`. */

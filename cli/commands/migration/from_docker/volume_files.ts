@@ -3,7 +3,7 @@
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { diskUsage } from "../../apps/mounts/disks.ts";
-import type { DockerVolume } from "../docker/engine.ts";
+import type { DockerVolume } from "../../apps/docker_engine/engine.ts";
 
 /**
  * Returns the ID mappings of a Docker engine with `userns-remap`, or undefined if the ranges are unknown.

@@ -6,8 +6,8 @@ import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
 import { readFiles } from "../../../compose/testing.ts";
 import { ownerProblem } from "./owners.ts";
-import { projectsOf } from "../docker/project.ts";
-import { dockerVolume } from "../docker/testing.ts";
+import { projectsOf } from "../../apps/docker_engine/project.ts";
+import { dockerVolume } from "../../apps/docker_engine/testing.ts";
 import { idMapsOf } from "./volume_files.ts";
 
 Deno.test("files of userns-remap get the ids that containers saw, and return with theirs", async () => {

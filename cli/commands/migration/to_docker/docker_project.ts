@@ -7,10 +7,10 @@ import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isDirectoryVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
-import { composeFlags, composeInput } from "../../project.ts";
-import { removeDockerBlock, withoutDockerBlock } from "../docker/docker_block.ts";
+import { composeFlags, composeInput } from "../../../current_project/mod.ts";
+import { removeDockerBlock, withoutDockerBlock } from "../../apps/docker_engine/docker_block.ts";
 import { containersOf, volumesOf } from "../from_docker/choices.ts";
-import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
+import { DockerEngine, type DockerState, type DockerVolume } from "../../apps/docker_engine/engine.ts";
 import { projectDirectories } from "../coexistence/notice.ts";
 import {
   type DockerProject,
@@ -19,7 +19,7 @@ import {
   projectsNamed,
   projectsOf,
   writtenPaths,
-} from "../docker/project.ts";
+} from "../../apps/docker_engine/project.ts";
 import { findDocker, idMapsOfEngine, localEngine } from "../from_docker/survey.ts";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";

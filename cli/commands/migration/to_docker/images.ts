@@ -9,12 +9,12 @@ import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import { hasDockerBlock, isBlocked } from "../docker/docker_block.ts";
-import { DockerEngine } from "../docker/engine.ts";
-import { composeConfig } from "../docker/network_block.ts";
-import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
+import { hasDockerBlock, isBlocked } from "../../apps/docker_engine/docker_block.ts";
+import { DockerEngine } from "../../apps/docker_engine/engine.ts";
+import { composeConfig } from "../../apps/docker_engine/network_block.ts";
+import { isOfApplication, labelOf, nameOf } from "../../apps/docker_engine/project.ts";
 import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
-import { variantOf } from "../docker/versions.ts";
+import { variantOf } from "../../apps/docker_engine/versions.ts";
 import { confirmDespiteYes } from "../../apps/deployment/question.ts";
 import type { ReturningProject } from "./returning_project.ts";
 

@@ -24,7 +24,7 @@ import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { TargetOptions } from "../../apps/lifecycle/targets.ts";
-import { composeInput } from "../../project.ts";
+import { composeInput } from "../../../current_project/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { readProject } from "../../apps/project/read_project.ts";
 import type { MigrationToDocker } from "../../apps/deployment/changes.ts";

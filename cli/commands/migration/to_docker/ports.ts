@@ -22,7 +22,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { parseSocket } from "../../../../runtime/network/probe/listening_sockets.ts";
 import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { ComposeConfig } from "../docker/network_block.ts";
+import type { ComposeConfig } from "../../apps/docker_engine/network_block.ts";
 import type { ReturningProject } from "./returning_project.ts";
 
 /**

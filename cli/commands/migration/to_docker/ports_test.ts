@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { parseHostPorts } from "../../../../agent/spec/ports.ts";
-import type { ComposeConfig } from "../docker/network_block.ts";
+import type { ComposeConfig } from "../../apps/docker_engine/network_block.ts";
 import { portProblem, wantedPorts } from "./ports.ts";
 
 /** Returns why Docker cannot start a service while these ports are taken. */

@@ -3,7 +3,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import type { ComposeConfig } from "../docker/network_block.ts";
+import type { ComposeConfig } from "../../apps/docker_engine/network_block.ts";
 
 /** A project that `down --to-docker` has read. Its `options` select the project name and the profiles that Docker gets. */
 export interface SelectedProject

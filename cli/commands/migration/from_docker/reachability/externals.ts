@@ -12,8 +12,8 @@ import {
 } from "../../../../compose/service/network_keys.ts";
 import { INSTEAD_OF_MOUNTING } from "../../../../compose/service/volumes.ts";
 import type { MigrationSource } from "../choices.ts";
-import type { DockerNetwork, DockerVolume } from "../../docker/engine.ts";
-import { labelOf } from "../../docker/project.ts";
+import type { DockerNetwork, DockerVolume } from "../../../apps/docker_engine/engine.ts";
+import { labelOf } from "../../../apps/docker_engine/project.ts";
 import { settingsOf } from "./mentions.ts";
 
 /**

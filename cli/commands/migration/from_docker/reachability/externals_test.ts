@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { errorOf, readFiles } from "../../../../compose/testing.ts";
-import type { DockerNetwork, DockerVolume } from "../../docker/engine.ts";
-import { dockerVolume } from "../../docker/testing.ts";
+import type { DockerNetwork, DockerVolume } from "../../../apps/docker_engine/engine.ts";
+import { dockerVolume } from "../../../apps/docker_engine/testing.ts";
 import { externalProblem } from "./externals.ts";
 
 const IN_NETWORK = "services: {web: {image: web, networks: [edge], environment: [TRUSTED=172.30.0.0/16]}}\n";

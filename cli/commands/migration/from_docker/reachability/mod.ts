@@ -28,10 +28,10 @@ import type { Deployment } from "../../../apps/deployment/deployment.ts";
 import { rootAccess } from "../../../apps/deployment/root.ts";
 import type { Paragraph } from "../../../apps/deployment/question.ts";
 import { containersOf } from "../choices.ts";
-import type { DockerContainer, DockerNetwork, DockerState } from "../../docker/engine.ts";
+import type { DockerContainer, DockerNetwork, DockerState } from "../../../apps/docker_engine/engine.ts";
 import { isLocalApi } from "../mod.ts";
 import type { MigrationContext, MigrationPlan } from "../plan.ts";
-import { type DockerProject, labelOf, nameOf } from "../../docker/project.ts";
+import { type DockerProject, labelOf, nameOf } from "../../../apps/docker_engine/project.ts";
 import {
   type Client,
   type HostLosses,

@@ -17,7 +17,7 @@ import {
   type OpenedPort,
   type Site,
 } from "../../../../../runtime/network/firewall/mod.ts";
-import type { DockerContainer } from "../../docker/engine.ts";
+import type { DockerContainer } from "../../../apps/docker_engine/engine.ts";
 
 const ORIGINS = { internet: "the internet", lan: "the LAN" };
 

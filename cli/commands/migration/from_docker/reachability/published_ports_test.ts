@@ -4,7 +4,7 @@ import type { VmSpawnRequestSchema } from "../../../../../proto/gen/cluster/serv
 import { ServiceSchema } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseIptables } from "../../../../../runtime/network/firewall/iptables_listing.ts";
 import { fake } from "../../../../../tests/support/fake.ts";
-import type { DockerContainer } from "../../docker/engine.ts";
+import type { DockerContainer } from "../../../apps/docker_engine/engine.ts";
 import { openingProblem, visitorChanges, visitorLines } from "./published_ports.ts";
 
 const CONTAINER = fake<DockerContainer>({

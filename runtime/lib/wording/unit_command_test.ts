@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { DEFAULT_LAYOUT, installedFiles } from "./layout.ts";
+import { DEFAULT_LAYOUT, installedFiles } from "../../../cli/commands/install/layout.ts";
 import { unitCommand } from "./unit_command.ts";
 
 Deno.test("a unit's command quotes what systemd would split, expand or unescape", () => {

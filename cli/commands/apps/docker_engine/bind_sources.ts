@@ -1,6 +1,6 @@
 import { realPath } from "../../../compose/external_access.ts";
 import type { Io } from "../../../io.ts";
-import type { ProjectKey } from "../../apps/consent/state.ts";
+import type { ProjectKey } from "../../../current_project/stored_consent.ts";
 import { DockerEngine } from "./engine.ts";
 import { projectsNamed, projectsOf } from "./project.ts";
 

@@ -1,8 +1,8 @@
 /** Locates the user's local state files, and reads the stored consent. Only `grantConsent` writes consent. */
 
-import type { ExternalAccess } from "../../../compose/types.ts";
-import type { Io } from "../../../io.ts";
-import { printable } from "../../../output/mod.ts";
+import type { ExternalAccess } from "../compose/types.ts";
+import type { Io } from "../io.ts";
+import { printable } from "../output/mod.ts";
 
 /** What identifies a project on this machine. */
 export interface ProjectKey {

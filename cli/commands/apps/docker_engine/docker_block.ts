@@ -13,9 +13,9 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { findApplication } from "../../../client/names.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Deployment } from "../../apps/deployment/deployment.ts";
-import type { DockerBlock, Journal } from "../../apps/deployment/changes.ts";
-import { isRootOnNode } from "../../apps/deployment/root.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import type { DockerBlock, Journal } from "../deployment/changes.ts";
+import { isRootOnNode } from "../deployment/root.ts";
 import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
 import {
   blockNetwork,

@@ -1,6 +1,6 @@
-import type { ParsedPolicy } from "../../../agent/trust/policy/parse.ts";
-import { UsageError } from "../../exit.ts";
-import type { Io } from "../../io.ts";
+import type { ParsedPolicy } from "../../agent/trust/policy/parse.ts";
+import { UsageError } from "../exit.ts";
+import type { Io } from "../io.ts";
 
 /** Request fields for the value of `--policy`: the name of a policy on the agent, or the content of a policy file. */
 export interface RequestPolicy {
@@ -21,7 +21,7 @@ export async function readPolicy(given: string | undefined, io: Io): Promise<Req
 
 /** Parses a policy file. Throws {@linkcode UsageError} with line and key. */
 async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
-  const { PolicyParser } = await import("../../../agent/trust/policy/parse.ts");
+  const { PolicyParser } = await import("../../agent/trust/policy/parse.ts");
   let text: string;
   try {
     text = io.readTextFile(path);

@@ -1,7 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import { MAX_CREDENTIAL_BYTES } from "../../../agent/operations/offsite/limits.ts";
-import { parseTargetAddress, type Target } from "../../../agent/operations/offsite/target.ts";
-import { howToSave } from "../../../agent/spec/directories.ts";
+import { MAX_CREDENTIAL_BYTES } from "../../../../agent/operations/offsite/limits.ts";
+import { parseTargetAddress, type Target } from "../../../../agent/operations/offsite/target.ts";
+import { howToSave } from "../../../../agent/spec/directories.ts";
 import {
   ImageDecision,
   type MissingImage,
@@ -9,22 +9,22 @@ import {
   type OffsiteStatusResponse,
   type RecoverOutcome,
   type RecoverRequestSchema,
-} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { intervalText } from "../../../runtime/lib/text.ts";
-import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
-import { decodeText, NUL_REASON } from "../../../runtime/lib/text_files/decode.ts";
-import { forEachEntry } from "../../../runtime/lib/text_files/entries.ts";
-import { apiError, connectApi } from "../../client/mod.ts";
-import { RESTORING, showProgress } from "../../client/operations.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { isConfirmed, readAll, readHidden } from "../../input.ts";
-import { untilInterrupted } from "../../interrupt.ts";
-import type { Io } from "../../io.ts";
-import type { ClientOptions } from "../../options/mod.ts";
-import { printDone } from "../../output/done.ts";
-import { formatLines, formatTime, printable } from "../../output/mod.ts";
-import { findVolume } from "../volumes/paths.ts";
+} from "../../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { intervalText } from "../../../../runtime/lib/text.ts";
+import { normalizePem } from "../../../../runtime/lib/text_files/credentials.ts";
+import { decodeText, NUL_REASON } from "../../../../runtime/lib/text_files/decode.ts";
+import { forEachEntry } from "../../../../runtime/lib/text_files/entries.ts";
+import { apiError, connectApi } from "../../../client/mod.ts";
+import { RESTORING, showProgress } from "../../../client/operations.ts";
+import { CommandError, exitCode, UsageError } from "../../../exit.ts";
+import { isConfirmed, readAll, readHidden } from "../../../input.ts";
+import { untilInterrupted } from "../../../interrupt.ts";
+import type { Io } from "../../../io.ts";
+import type { ClientOptions } from "../../../options/mod.ts";
+import { printDone } from "../../../output/done.ts";
+import { formatLines, formatTime, printable } from "../../../output/mod.ts";
+import { findVolume } from "../../volumes/paths.ts";
 
 type Options = ClientOptions & { json?: true };
 

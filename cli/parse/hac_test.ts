@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { runCli } from "../../testing/run_cli.ts";
+import { runCli } from "../testing/run_cli.ts";
 import { hacWarnings, parseHac } from "./hac.ts";
-import { spawnRequest } from "./spawn_options.ts";
+import { spawnRequest } from "../options/spawn.ts";
 
 Deno.test("an upstream hac.toml becomes a request for a VM; flags override it", () => {
   const hac = parseHac(`
@@ -30,7 +30,7 @@ Deno.test("an upstream hac.toml becomes a request for a VM; flags override it", 
 });
 
 Deno.test("the example hac.toml is a VM named web", () => {
-  const hac = parseHac(Deno.readTextFileSync(new URL("../../../examples/hac.toml", import.meta.url)));
+  const hac = parseHac(Deno.readTextFileSync(new URL("../../examples/hac.toml", import.meta.url)));
   const { name, memory, runtime } = spawnRequest([], {}, hac);
   assert.deepEqual([name, memory, runtime?.name, hacWarnings(hac)], ["web", 128, "vm", []]);
 });

@@ -6,8 +6,8 @@ import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { confirmDespiteYes } from "../../apps/deployment/question.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { confirmDespiteYes } from "../deployment/question.ts";
 import { DockerEngine } from "./engine.ts";
 import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 

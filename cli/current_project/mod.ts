@@ -174,7 +174,7 @@ async function requireOwn(
   { io, isReadOnly }: Lookup,
 ): Promise<void> {
   if (isReadOnly || folder === undefined) return;
-  const { isOwnApplication } = await import("./apps/consent/state.ts");
+  const { isOwnApplication } = await import("./stored_consent.ts");
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
     `the Compose files in this directory define the application "${name}", which you have not deployed from here; ` +

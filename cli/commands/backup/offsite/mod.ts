@@ -5,21 +5,25 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../../agent/spec/backup_plan.ts";
-import type { Finish } from "../../exit.ts";
-import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
-import { parseTime } from "../../parse/backup.ts";
-import { parseDuration } from "../../parse/duration.ts";
-import { parseInteger } from "../../parse/values.ts";
-import { onlyFlag } from "../../options/settings.ts";
+import {
+  MAX_BACKUP_SECONDS,
+  MAX_KEPT_BACKUPS,
+  MIN_BACKUP_SECONDS,
+} from "../../../../agent/spec/backup_plan.ts";
+import type { Finish } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import { clientCommand, jsonOption, parsed } from "../../../options/mod.ts";
+import { parseTime } from "../../../parse/backup.ts";
+import { parseDuration } from "../../../parse/duration.ts";
+import { parseInteger } from "../../../parse/values.ts";
+import { onlyFlag } from "../../../options/settings.ts";
 
 const TARGETS =
   "where the backups are stored: /DIRECTORY, s3:https://HOST/BUCKET, sftp:USER@HOST:/DIRECTORY or rest:https://HOST/PATH";
 
 /** Adds the commands for backups outside the cluster. */
 export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): void {
-  const commands = () => import("../backup/offsite.ts");
+  const commands = () => import("./offsite.ts");
   const credentials = () =>
     new Option(
       "--credentials <file>",

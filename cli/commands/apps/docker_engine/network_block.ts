@@ -7,8 +7,8 @@
 
 import { AbortScope } from "../../../../runtime/lib/async.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { composeFlags } from "../../project.ts";
-import type { ProjectSource } from "../../apps/deployment/deployment.ts";
+import { composeFlags } from "../../../current_project/mod.ts";
+import type { ProjectSource } from "../deployment/deployment.ts";
 import { type DockerContainer, DockerEngine } from "./engine.ts";
 import { labelOf } from "./project.ts";
 

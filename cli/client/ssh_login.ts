@@ -1,10 +1,10 @@
 import { existsSync } from "node:fs";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { sshArgs, sshReason } from "../../client/ssh.ts";
-import { UsageError } from "../../exit.ts";
-import type { Io } from "../../io.ts";
-import type { SshDestination } from "../../parse/ssh_destination.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
+import { sshArgs, sshReason } from "./ssh.ts";
+import { UsageError } from "../exit.ts";
+import type { Io } from "../io.ts";
+import type { SshDestination } from "../parse/ssh_destination.ts";
 
 /** Idle time after which ssh closes a shared connection that a killed command left open, in seconds. */
 const IDLE_SECONDS = 120;

@@ -6,7 +6,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
-import { hasDockerCommand } from "../../apps/deployment/docker_command.ts";
+import { hasDockerCommand } from "../deployment/docker_command.ts";
 
 const DAEMON_CONFIG = "/etc/docker/daemon.json";
 const DEFAULT_ROOT = "/var/lib/docker";

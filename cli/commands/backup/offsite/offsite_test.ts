@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
-import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
-import { savedForms } from "../../../runtime/lib/text_files/testing.ts";
-import { fake } from "../../../tests/support/fake.ts";
-import type { Io } from "../../io.ts";
+import { decodeText } from "../../../../runtime/lib/text_files/decode.ts";
+import { savedForms } from "../../../../runtime/lib/text_files/testing.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import type { Io } from "../../../io.ts";
 import { readTarget } from "./offsite.ts";
 
 /** Returns an {@linkcode Io} in which standard input and every file have this content. */

@@ -1,16 +1,16 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_HEALTH_RETRIES } from "../../../agent/spec/limits.ts";
-import { hostPortsOf, hostPortsText } from "../../../agent/spec/ports.ts";
+import { MAX_HEALTH_RETRIES } from "../../agent/spec/limits.ts";
+import { hostPortsOf, hostPortsText } from "../../agent/spec/ports.ts";
 import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { parseJsonFile } from "../../../runtime/lib/text_files/json.ts";
-import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
-import { UsageError } from "../../exit.ts";
-import type { Io } from "../../io.ts";
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
+import { parseJsonFile } from "../../runtime/lib/text_files/json.ts";
+import { VM_PROVIDERS, VM_RUNTIME } from "../../runtime/vm/selection.ts";
+import { UsageError } from "../exit.ts";
+import type { Io } from "../io.ts";
 import {
   accumulated,
   collected,
@@ -20,13 +20,13 @@ import {
   type OptionsOf,
   parsed,
   verboseOption,
-} from "../../options/mod.ts";
-import { mountDataOption } from "../../options/mount_data.ts";
-import { onlyFlag } from "../../options/settings.ts";
-import { printable } from "../../output/mod.ts";
-import { parseBackupPolicy } from "../../parse/backup.ts";
-import { type MountData, parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
-import { parseSecret, secretFields } from "../../parse/secrets.ts";
+} from "./mod.ts";
+import { mountDataOption } from "./mount_data.ts";
+import { onlyFlag } from "./settings.ts";
+import { printable } from "../output/mod.ts";
+import { parseBackupPolicy } from "../parse/backup.ts";
+import { type MountData, parseMount, parseTmpfs, parseVolume } from "../parse/mounts.ts";
+import { parseSecret, secretFields } from "../parse/secrets.ts";
 import {
   parseBytes,
   parseDomainName,
@@ -48,8 +48,8 @@ import {
   parseStopTimeout,
   parseTtl,
   type PortTarget,
-} from "../../parse/values.ts";
-import { type HacFile, workloadName } from "./hac.ts";
+} from "../parse/values.ts";
+import { type HacFile, workloadName } from "../parse/hac.ts";
 
 export type SpawnOptions = Partial<
   & OptionsOf<typeof addImageOptions>

@@ -2,7 +2,7 @@ import { inStages } from "../../../../agent/apps/core/releases.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
 import type { Io } from "../../../io.ts";
-import type { Journal, StoppedProject } from "../../apps/deployment/changes.ts";
+import type { Journal, StoppedProject } from "../deployment/changes.ts";
 import type { DockerContainer, DockerEngine } from "./engine.ts";
 import { nameOf, serviceOf } from "./project.ts";
 

@@ -1,6 +1,6 @@
-import { parseToml } from "../../../runtime/lib/text_files/toml.ts";
-import { MAX_CPUS, MAX_MEMORY_MIB, parseImageRef } from "../../parse/values.ts";
-import { printable } from "../../output/mod.ts";
+import { parseToml } from "../../runtime/lib/text_files/toml.ts";
+import { MAX_CPUS, MAX_MEMORY_MIB, parseImageRef } from "./values.ts";
+import { printable } from "../output/mod.ts";
 
 /** Content of a `hac.toml` file, the workload description format of the upstream Go program. */
 export interface HacFile {

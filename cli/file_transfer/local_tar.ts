@@ -1,5 +1,5 @@
-import { inLargeChunks, TAR_RECORD_SIZE } from "../runtime/lib/chunks.ts";
-import { printable } from "./output/mod.ts";
+import { inLargeChunks, TAR_RECORD_SIZE } from "../../runtime/lib/chunks.ts";
+import { printable } from "../output/mod.ts";
 
 /** Command prefix that removes CAP_MKNOD, so that tar cannot create device nodes from a workload's archive. */
 const WITHOUT_DEVICES = ["setpriv", "--bounding-set=-mknod"];
