@@ -1,5 +1,5 @@
-import { Allowlist } from "../runtime/allowlist.ts";
-import { Ballast } from "../runtime/ballast.ts";
+import { Allowlist } from "../runtime/access/allowlist.ts";
+import { Ballast } from "../runtime/machine/ballast.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { moveToCgroup, shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { TimeSlices } from "../runtime/deno/time_slices.ts";
@@ -16,8 +16,8 @@ import { parseSubnet } from "../runtime/network/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
-import { enableListenerMigration, raiseKernelLimits } from "../runtime/kernel_limits.ts";
-import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/host_leftovers.ts";
+import { enableListenerMigration, raiseKernelLimits } from "../runtime/machine/kernel_limits.ts";
+import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/machine/host_leftovers.ts";
 import { VOLUMES_DIR, VolumeStore } from "../runtime/volumes/mod.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";

@@ -1,18 +1,18 @@
-import type { AllowedPath } from "./allowlist.ts";
-import type { DockerSockets } from "./files/docker_sockets.ts";
+import type { AllowedPath } from "./access/allowlist.ts";
+import type { DockerSockets } from "./volumes/docker_sockets.ts";
 import type { RuntimeSelection } from "./catalog/mod.ts";
-import type { DiskLevel, DiskLevels, DiskUsage } from "./disk_level.ts";
-import type { FileAccess } from "./files/file_access.ts";
+import type { DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
+import type { FileAccess } from "./contract/file_access.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
-import type { LogOwner } from "./io/log_owner.ts";
+import type { LogOwner } from "./contract/logs.ts";
 import type { LogLimits } from "./io/log_window.ts";
-import type { NetworkRules } from "./network/rules.ts";
-import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./container_options.ts";
+import type { NetworkRules } from "./contract/network_rules.ts";
+import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./contract/container_options.ts";
 import type { OciOptions } from "./oci/spec.ts";
 import type { VmInfo } from "./vm/selection.ts";
 import type { ReplacedMount } from "./volumes/replaced_sources.ts";
 
-export * from "./container_options.ts";
+export * from "./contract/container_options.ts";
 
 export interface MetricsOptions {
   signal?: AbortSignal;

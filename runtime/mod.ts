@@ -16,8 +16,8 @@ import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { Shares } from "./volumes/shares.ts";
-import { DockerSockets } from "./files/docker_sockets.ts";
-import { RamFiles } from "./files/ram_files.ts";
+import { DockerSockets } from "./volumes/docker_sockets.ts";
+import { RamFiles } from "./volumes/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { decodeRecord } from "./container/record.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
@@ -38,7 +38,7 @@ import { DEFAULT_VM_SETTINGS, type VmSettings } from "./vm/selection.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
 import { DirectoryMounts } from "./volumes/directory_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
-import { Allowlist } from "./allowlist.ts";
+import { Allowlist } from "./access/allowlist.ts";
 import { type RuntimeProcesses, runtimeProcesses } from "./container/runtime_processes.ts";
 
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {

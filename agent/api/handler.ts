@@ -8,7 +8,7 @@ import {
   universalRequestFromNodeRequest,
   universalResponseToNodeResponse,
 } from "@connectrpc/connect-node";
-import type { Ballast } from "../../runtime/ballast.ts";
+import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { ConnectionCapacity } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";

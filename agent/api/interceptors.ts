@@ -2,7 +2,7 @@ import { isMessage, type Message } from "@bufbuild/protobuf";
 import { Code, ConnectError, createContextKey, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { Ballast } from "../../runtime/ballast.ts";
+import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { callName, type ClientApi, type MethodRule } from "../rpc/access.ts";
 import { seeEach } from "../rpc/first_message.ts";

@@ -9,7 +9,7 @@
 import type { HandlerContext } from "@connectrpc/connect";
 import { Mutex } from "async-mutex";
 import { Counter, type Registry } from "prom-client";
-import type { Ballast } from "../../runtime/ballast.ts";
+import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";

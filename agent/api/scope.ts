@@ -4,7 +4,7 @@ import {
   NodeStateResponseSchema,
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { DOCKER_SOCKET, entryFor } from "../../runtime/allowlist.ts";
+import { DOCKER_SOCKET, entryFor } from "../../runtime/access/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";

@@ -2,7 +2,7 @@
 
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ChangeGrantsRequest } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { entryFor, isClusterGrant, splitEntry } from "../../runtime/allowlist.ts";
+import { entryFor, isClusterGrant, splitEntry } from "../../runtime/access/allowlist.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { requireUpgraded } from "../cluster/core/upgrades.ts";
 import { clusterGrants, requireClusterGrants } from "../spec/grants.ts";

@@ -15,8 +15,8 @@ import {
   projectOf,
   splitEntry,
   subjectOf,
-} from "../../runtime/allowlist.ts";
-import { DeployedPaths } from "../../runtime/deployed_paths.ts";
+} from "../../runtime/access/allowlist.ts";
+import { DeployedPaths } from "../../runtime/access/deployed_paths.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";

@@ -1,4 +1,4 @@
-import type { Allowlist } from "../../runtime/allowlist.ts";
+import type { Allowlist } from "../../runtime/access/allowlist.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { everyTick } from "../../runtime/lib/ticks.ts";

@@ -1,5 +1,5 @@
 import { untilAborted } from "../../runtime/lib/async.ts";
-import type { DiskLevels, Reclaim } from "../../runtime/disk_level.ts";
+import type { DiskLevels, Reclaim } from "../../runtime/kernel/disk_level.ts";
 import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";

@@ -5,7 +5,7 @@
  * conditions/ detects whether the node can do its work.
  */
 
-import type { Ballast } from "../../runtime/ballast.ts";
+import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";

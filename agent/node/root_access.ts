@@ -11,7 +11,7 @@ import {
   pathEntry,
   projectEntry,
   subjectOf,
-} from "../../runtime/allowlist.ts";
+} from "../../runtime/access/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { ManagedDirectoryConsent } from "../../runtime/managed_directories/consent.ts";
 import { leadsTo, mountsOfManagedDirectory } from "../../runtime/managed_directories/layers.ts";
@@ -29,12 +29,12 @@ import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
+import { openWithoutLinks } from "../../runtime/trees/foreign_trees.ts";
 import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
-import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
-import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
-import { DeployedPaths } from "../../runtime/deployed_paths.ts";
+import { fileIdOf, WriteHistory } from "../../runtime/access/write_history.ts";
+import { type DeclaredPath, DeclaredPaths } from "../../runtime/access/declared_paths.ts";
+import { DeployedPaths } from "../../runtime/access/deployed_paths.ts";
 import { retry } from "../../runtime/lib/retry.ts";
 import { CLOSING } from "../../runtime/managed_directories/programs.ts";
 import { requireNoWriters } from "../../runtime/managed_directories/write_block.ts";

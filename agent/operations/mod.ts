@@ -15,7 +15,7 @@
  * - grants/ withdraws the grants of applications.
  */
 
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";

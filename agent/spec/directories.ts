@@ -4,7 +4,7 @@ import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { isWithin, requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath, isVolumeName } from "../../runtime/volumes/names.ts";
-import { entryFor } from "../../runtime/allowlist.ts";
+import { entryFor } from "../../runtime/access/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
 import { belongsToNode } from "./host/system_paths.ts";
 

@@ -1,13 +1,13 @@
 /**
  * A grant is root's permission for one application to use something outside its containers. Each grant is an
- * allowlist entry; see runtime/allowlist.ts. Grants of devices and host privileges are stored on the node that
+ * allowlist entry; see runtime/access/allowlist.ts. Grants of devices and host privileges are stored on the node that
  * they apply to. Grants of Docker's socket and of network shares apply to all nodes, and are stored in
  * `AppFolders.grants`.
  */
 
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { allowCommand, DOCKER_SOCKET, entryFor, shareEntry } from "../../runtime/allowlist.ts";
+import { allowCommand, DOCKER_SOCKET, entryFor, shareEntry } from "../../runtime/access/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 
 export { DOCKER_SOCKET };

@@ -1,8 +1,12 @@
 import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
-import { HOST_NAMESPACES, type HostNamespace, type NetworkMode } from "../../runtime/container_options.ts";
-import { isPrivateAddress } from "../../runtime/network/private_address.ts";
+import {
+  HOST_NAMESPACES,
+  type HostNamespace,
+  type NetworkMode,
+} from "../../runtime/contract/container_options.ts";
+import { isPrivateAddress } from "../../runtime/lib/private_address.ts";
 import { invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 

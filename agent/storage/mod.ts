@@ -7,8 +7,8 @@
  * with other nodes. After a node has died, {@linkcode Takeovers} moves its mirrored volumes to this node.
  */
 
-import type { Reclaim } from "../../runtime/disk_level.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import type { Reclaim } from "../../runtime/kernel/disk_level.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";

@@ -12,7 +12,7 @@ import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { ownMounts, volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
-import { type Allowlist, deviceEntry, entryFor, notAllowed } from "../../runtime/allowlist.ts";
+import { type Allowlist, deviceEntry, entryFor, notAllowed } from "../../runtime/access/allowlist.ts";
 import type { FreeMemory } from "./free_memory.ts";
 import { owningApplication } from "../spec/replica_name.ts";
 

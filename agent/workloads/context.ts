@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { eventName } from "../spec/replica_name.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
-import type { Ballast } from "../../runtime/ballast.ts";
+import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { EventFanout } from "../../runtime/lib/channel.ts";
@@ -33,7 +33,7 @@ import {
 import { StartFailures } from "./start_failures.ts";
 import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
-import type { Allowlist } from "../../runtime/allowlist.ts";
+import type { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { Condition } from "../cluster/core/liveness/conditions.ts";
 
 export interface WorkloadManagerOptions {

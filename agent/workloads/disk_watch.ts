@@ -8,7 +8,7 @@ import {
   reserveOf,
   RESOURCES,
   sumOf,
-} from "../../runtime/disk_level.ts";
+} from "../../runtime/kernel/disk_level.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";

@@ -7,7 +7,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { formatLogOwner, LOG_OWNER_LABEL } from "../../runtime/io/log_owner.ts";
+import { formatLogOwner, LOG_OWNER_LABEL } from "../../runtime/contract/logs.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import { listedName, owningApplication } from "../spec/replica_name.ts";
 import type { Outcome } from "../spec/restart_policy.ts";

@@ -18,7 +18,7 @@ import { type AdmissionPolicies, NodeDevices } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { workloadState } from "./convert.ts";
 import { WorkloadManager } from "./manager.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { VolumeProvider } from "./volume_provider.ts";
 
 /**

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { entryFor, notAllowed } from "../../runtime/allowlist.ts";
+import { entryFor, notAllowed } from "../../runtime/access/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { retry } from "../../runtime/lib/retry.ts";

@@ -5,7 +5,7 @@ import { printable } from "../output/mod.ts";
 import type { FileAccess } from "../../agent/apps/home_node/path_contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { fileProblem, statOf } from "./local_files.ts";
-import { isLink, openPath, type ResolvedPath, resolvePath } from "../../runtime/files/resolved_paths.ts";
+import { isLink, openPath, type ResolvedPath, resolvePath } from "../../runtime/trees/resolved_paths.ts";
 import type { ExternalAccess, ManagedDirectorySpec } from "./types.ts";
 
 /** Matches the paths through which a shell passes a pipe, such as /dev/stdin and /dev/fd/63. */

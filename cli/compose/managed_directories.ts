@@ -6,7 +6,7 @@
 
 import { dirname, join, resolve } from "node:path";
 import { managedMounts } from "../../runtime/volumes/mount_table.ts";
-import { isLink } from "../../runtime/files/resolved_paths.ts";
+import { isLink } from "../../runtime/trees/resolved_paths.ts";
 import type { ManagedDirectorySpec } from "./types.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */

@@ -2,7 +2,7 @@
 
 import { basename } from "node:path";
 import { decodeText } from "../../runtime/lib/text_files/decode.ts";
-import { openPath, resolvePath } from "../../runtime/files/resolved_paths.ts";
+import { openPath, resolvePath } from "../../runtime/trees/resolved_paths.ts";
 
 /** Maximum number of files and directories that are opened per mount. The search is breadth-first. */
 const MAX_MOUNTED_ENTRIES = 500;

@@ -1,6 +1,6 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Note } from "../output/notes.ts";
-import type { ResolvedPath } from "../../runtime/files/resolved_paths.ts";
+import type { ResolvedPath } from "../../runtime/trees/resolved_paths.ts";
 
 /** Inputs for reading an application: command-line options, environment variables and working directory. */
 export interface ComposeInput {

@@ -1,4 +1,4 @@
-import type { Reclaim } from "../disk_level.ts";
+import type { Reclaim } from "../kernel/disk_level.ts";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RuntimeCatalog } from "../catalog/mod.ts";
@@ -6,8 +6,8 @@ import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/cl
 import { isNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { Shares } from "../volumes/shares.ts";
-import type { DockerSockets } from "../files/docker_sockets.ts";
-import type { RamFiles } from "../files/ram_files.ts";
+import type { DockerSockets } from "../volumes/docker_sockets.ts";
+import type { RamFiles } from "../volumes/ram_files.ts";
 import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
 import { sleep } from "../lib/async.ts";
@@ -19,7 +19,7 @@ import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { DirectoryMounts } from "../volumes/directory_mounts.ts";
 import type { OwnDisks } from "./own_disks.ts";
-import { findInitProcess } from "./processes.ts";
+import { findInitProcess } from "../kernel/processes.ts";
 
 /**
  * Time after which a shim that does not report the state of its task counts as hanging, in milliseconds. The shim of containerd 1.6 can

@@ -4,7 +4,7 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions } from "../engine.ts";
-import type { MountedFiles } from "../files/ram_files.ts";
+import type { MountedFiles } from "../volumes/ram_files.ts";
 import { execStartError, isCommandError } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";

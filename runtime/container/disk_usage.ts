@@ -2,7 +2,13 @@ import { statfs } from "node:fs/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { type DiskAmount, diskLevelOf, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
+import {
+  type DiskAmount,
+  diskLevelOf,
+  type DiskLevels,
+  type DiskUsage,
+  sumOf,
+} from "../kernel/disk_level.ts";
 import { allDone } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";

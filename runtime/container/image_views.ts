@@ -1,6 +1,6 @@
 import { inLease } from "../containerd/client.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { layerDirectory } from "../image/unpack.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { IMAGE_ENTRY } from "../volumes/names.ts";

@@ -11,7 +11,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
 import { type EngineContext, findTask } from "./context.ts";
-import { processAgeMs } from "./processes.ts";
+import { processAgeMs } from "../kernel/processes.ts";
 import { sumOf, valueOf } from "./usage.ts";
 
 /** Maximum number of containers whose last metrics are kept; beyond it, the oldest metrics are evicted. */

@@ -10,7 +10,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { CgroupMetrics, MAX_LAST_METRICS, parseUsage, TaskMetrics } from "./metrics.ts";
-import { parseAgeMs } from "./processes.ts";
+import { parseAgeMs } from "../kernel/processes.ts";
 
 Deno.test("metrics of cgroups v1 are parsed", () => {
   const metrics = create(v1.MetricsSchema, {

@@ -7,7 +7,7 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RuntimeSelection } from "../catalog/mod.ts";
 import { taskEvents } from "../containerd/events.ts";
-import type { DiskLevel, DiskLevels, DiskUsage } from "../disk_level.ts";
+import type { DiskLevel, DiskLevels, DiskUsage } from "../kernel/disk_level.ts";
 import type {
   AttachOptions,
   ContainerEngine,
@@ -29,14 +29,14 @@ import type {
   RemoveOptions,
   RestartOptions,
 } from "../engine.ts";
-import { LOG_OWNER_LABEL } from "../io/log_owner.ts";
-import { ContainerFiles } from "../files/mod.ts";
+import { LOG_OWNER_LABEL } from "../contract/logs.ts";
+import { ContainerFiles } from "./files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { TRIAL_ID } from "../network/contract.ts";
 import type { NetworkRules } from "../network/mod.ts";
-import { inUserNamespace } from "../oci/user_namespace.ts";
+import { inUserNamespace } from "../userns/oci_spec.ts";
 import { MemoryCgroup } from "../memory/cgroup.ts";
 import { NodeMemory } from "../memory/mod.ts";
 import { type ReportedEvent, withOomKills } from "../memory/oom_events.ts";
@@ -58,7 +58,7 @@ import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";
 import { pauseTask } from "./pause_task.ts";
-import { processAgeMs } from "./processes.ts";
+import { processAgeMs } from "../kernel/processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import { renewResolvers } from "./resolver_watch.ts";
 import {

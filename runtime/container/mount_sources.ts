@@ -14,7 +14,7 @@ import { isKernelPath } from "../volumes/names.ts";
 import { findReplacedMounts, type ReplacedMount, type RequestedMount } from "../volumes/replaced_sources.ts";
 import { type EngineContext, findTask } from "./context.ts";
 import { readIfThere } from "./orphaned_processes.ts";
-import { isProcessOf, processAgeMs } from "./processes.ts";
+import { isProcessOf, processAgeMs } from "../kernel/processes.ts";
 import { decodeJson, type EngineRecord, hostPathsOf, recordLabels, updateLabels } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 

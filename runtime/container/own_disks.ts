@@ -10,7 +10,7 @@ import {
   EXT4_FEATURES,
   formatSize,
   type Reclaim,
-} from "../disk_level.ts";
+} from "../kernel/disk_level.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { allocateFile, directories, syncDirectory } from "../lib/files.ts";

@@ -5,7 +5,7 @@ import type {
   ContainerSchema,
 } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import type { AllowedPath } from "../allowlist.ts";
+import type { AllowedPath } from "../access/allowlist.ts";
 import { DEFAULT_RUNTIME, type ResolvedRuntime } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";

@@ -3,7 +3,7 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import type { RestartOptions } from "../engine.ts";
-import type { MountedFiles } from "../files/ram_files.ts";
+import type { MountedFiles } from "../volumes/ram_files.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";

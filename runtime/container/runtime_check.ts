@@ -5,7 +5,7 @@ import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { HostSpecBuilder, type HostSpecBuilderOptions } from "../oci/mod.ts";
-import { inUserNamespace } from "../oci/user_namespace.ts";
+import { inUserNamespace } from "../userns/oci_spec.ts";
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";

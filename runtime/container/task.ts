@@ -12,7 +12,7 @@ import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
-import { isProcessOf } from "./processes.ts";
+import { isProcessOf } from "../kernel/processes.ts";
 
 /** Timeout of calls that start a runtime, in milliseconds. It is long because some sandboxes start slowly. */
 export const TASK_TIMEOUT_MS = 120_000;

@@ -8,7 +8,7 @@ import type { RamFile } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
-import { checkUserIds, inUserNamespace } from "../oci/user_namespace.ts";
+import { checkUserIds, inUserNamespace } from "../userns/oci_spec.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/id_mapped_mounts.ts";
 import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";

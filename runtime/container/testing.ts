@@ -10,8 +10,8 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerEngine, ContainerSpec } from "../engine.ts";
 import { Shares } from "../volumes/shares.ts";
-import { DockerSockets } from "../files/docker_sockets.ts";
-import { RamFiles } from "../files/ram_files.ts";
+import { DockerSockets } from "../volumes/docker_sockets.ts";
+import { RamFiles } from "../volumes/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type Log, silentLog } from "../lib/log.ts";
@@ -30,7 +30,7 @@ import { type EngineContext, type Images, listContainers } from "./context.ts";
 import { shimSocket } from "./orphaned_processes.ts";
 import { ContainerdEngine } from "./mod.ts";
 import { OwnDisks } from "./own_disks.ts";
-import { Allowlist } from "../allowlist.ts";
+import { Allowlist } from "../access/allowlist.ts";
 
 /** Reference of the only image that test engines have. */
 export const TEST_IMAGE = "test/busybox:1";

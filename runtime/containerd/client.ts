@@ -14,7 +14,7 @@ import { Namespaces } from "../../proto/gen/containerd/services/namespaces/v1/na
 import { Snapshots } from "../../proto/gen/containerd/services/snapshots/v1/snapshots_pb.ts";
 import { Tasks } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import { Version } from "../../proto/gen/containerd/services/version/v1/version_pb.ts";
-import { type Http2Call, Http2Link, requestOver } from "../http2_link.ts";
+import { type Http2Call, Http2Link, requestOver } from "../http2/link.ts";
 import { mapError } from "../lib/streams.ts";
 import { describeCall, type FailedCall, runtimeErrorFromConnect } from "./errors.ts";
 

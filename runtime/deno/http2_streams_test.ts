@@ -3,7 +3,7 @@ import net from "node:net";
 import { createClient } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { type Http2Call, Http2Link, requestOver } from "../http2_link.ts";
+import { type Http2Call, Http2Link, requestOver } from "../http2/link.ts";
 
 type SessionManager = NonNullable<Parameters<typeof createGrpcTransport>[0]["sessionManager"]>;
 

@@ -15,7 +15,7 @@ import {
   MAX_MANIFEST_BYTES,
   parseIndex,
 } from "./manifest.ts";
-import type { ImageMembers } from "./types.ts";
+import type { ImageMembers } from "../contract/images.ts";
 import type { Platform } from "./platform.ts";
 import { checkConfig, layersToUnpack, registerImage } from "./records.ts";
 import { parseReference } from "./reference.ts";

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import { RuntimeError } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
-import type { ImageHealthcheck } from "./types.ts";
+import type { ImageHealthcheck } from "../contract/images.ts";
 
 /**
  * Maximum size of a manifest or index in bytes, as the OCI distribution spec recommends. A larger one makes

@@ -5,7 +5,7 @@
  */
 
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import type { Reclaim } from "../disk_level.ts";
+import type { Reclaim } from "../kernel/disk_level.ts";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
@@ -29,7 +29,7 @@ import {
   MAX_CONFIG_BYTES,
   MAX_MANIFEST_BYTES,
 } from "./manifest.ts";
-import type { Image, ImageMembers, PullProgress, SignatureRule, StoredImage } from "./types.ts";
+import type { Image, ImageMembers, PullProgress, SignatureRule, StoredImage } from "../contract/images.ts";
 import { hostPlatform, type Platform, platformName } from "./platform.ts";
 import {
   checkConfig,
@@ -57,7 +57,7 @@ export { type ImageConfig, isDigest } from "./manifest.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
 export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
-export type * from "./types.ts";
+export type * from "../contract/images.ts";
 
 /**
  * Timeout for resolving a tag at a registry, in milliseconds. The caller holds an application's lock during

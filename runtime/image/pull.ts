@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { formatSize } from "../disk_level.ts";
+import { formatSize } from "../kernel/disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type KeyedLock, Semaphore } from "../lib/locks.ts";
 import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
@@ -14,7 +14,7 @@ import {
   MAX_CONFIG_BYTES,
   MAX_MANIFEST_BYTES,
 } from "./manifest.ts";
-import type { ImageMembers, MemberBlobs, PullProgress } from "./types.ts";
+import type { ImageMembers, MemberBlobs, PullProgress } from "../contract/images.ts";
 import type { Platform } from "./platform.ts";
 import { checkConfig, type ImageToRegister, layersToUnpack, registerImage } from "./records.ts";
 import { type Reference, repositoryOf } from "./reference.ts";

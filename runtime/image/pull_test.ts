@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { PullProgress } from "./types.ts";
+import type { PullProgress } from "../contract/images.ts";
 import { BlobProgress } from "./pull.ts";
 
 Deno.test("progress reports each status, and bytes at most ten times per second", () => {

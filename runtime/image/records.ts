@@ -21,7 +21,7 @@ import { isSameArchitecture, type Platform } from "./platform.ts";
 import { isBuilt, isInRepository, parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
 import { requireSuitable, type SelectedImage } from "./select.ts";
-import type { StoredImage } from "./types.ts";
+import type { StoredImage } from "../contract/images.ts";
 import type { LayerToUnpack } from "./unpack.ts";
 
 /**

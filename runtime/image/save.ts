@@ -15,7 +15,7 @@ import {
   parseIndex,
   parseManifest,
 } from "./manifest.ts";
-import type { ImageMembers } from "./types.ts";
+import type { ImageMembers } from "../contract/images.ts";
 import { MAX_INDEX_DEPTH } from "./select.ts";
 
 export interface SaveContext {

@@ -16,7 +16,7 @@ import {
   parsePublicKey,
   SIGN_PREDICATE,
 } from "./signature.ts";
-import type { SignatureRule } from "./types.ts";
+import type { SignatureRule } from "../contract/images.ts";
 
 /** Timeout for finding an image's signatures in the registry, in milliseconds. */
 const SIGNATURE_TIMEOUT_MS = 60_000;

@@ -12,7 +12,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { parseReference } from "./reference.ts";
 import { checkSignatures, MAX_SIGNATURE_BYTES, MAX_SIGNATURE_DOCUMENTS } from "./signature_check.ts";
 import { TestRegistryClient } from "./testing.ts";
-import type { SignatureResult } from "./types.ts";
+import type { SignatureResult } from "../contract/images.ts";
 
 const [RELEASE, OTHER] = [newSigner(), newSigner()];
 const IMAGE = buildImage({ layers: [{ a: { content: "a" } }] });

@@ -4,7 +4,7 @@ import { buildImage, buildIndex } from "../../tests/support/images.ts";
 import { newSigner, putReferrers, signatureBundle } from "../../tests/support/signatures.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ImageBench, refusal } from "./testing.ts";
-import type { SignatureRule } from "./types.ts";
+import type { SignatureRule } from "../contract/images.ts";
 
 Deno.test("only the signed version of an image is used, with its signature kept on the node", async (t) => {
   await using bench = await ImageBench.create();

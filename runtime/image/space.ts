@@ -1,5 +1,5 @@
 import type { ContainerdClient } from "../containerd/client.ts";
-import { type DiskAmount, diskLevelOf, formatSize, type Reclaim, reserveOf } from "../disk_level.ts";
+import { type DiskAmount, diskLevelOf, formatSize, type Reclaim, reserveOf } from "../kernel/disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { guarded } from "../lib/guard.ts";
 import { visibleRoot } from "./content_files.ts";

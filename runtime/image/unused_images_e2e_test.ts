@@ -4,7 +4,7 @@ import { buildImage, ociLayoutTar } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageBench } from "./testing.ts";
 import type { ImageStore } from "./mod.ts";
-import type { StoredImage } from "./types.ts";
+import type { StoredImage } from "../contract/images.ts";
 import { KEPT_IMAGE_MS } from "./records.ts";
 
 const NAME = "docker.io/test/web:1";

@@ -1,11 +1,11 @@
-import { diskLevelOf } from "../disk_level.ts";
+import { diskLevelOf } from "../kernel/disk_level.ts";
 import type { ContainerLog, FoundLog } from "../engine.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { basePathOf, createdMsOf, LogFile, timesPathOf } from "./log_file.ts";
-import { formatLogOwner, type LogOwner, parseLogOwner } from "./log_owner.ts";
+import { formatLogOwner, type LogOwner, parseLogOwner } from "../contract/logs.ts";
 import { logBudget, MAX_ENDED_LOGS, planRetention, type RetentionLimits } from "./log_retention.ts";
 import type { LogLimits } from "./log_window.ts";
 

@@ -5,7 +5,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { silentLog } from "../lib/log.ts";
 import { ContainerIo } from "./mod.ts";
 import { EndedLogs } from "./ended_logs.ts";
-import { LOG_OWNER_LABEL } from "./log_owner.ts";
+import { LOG_OWNER_LABEL } from "../contract/logs.ts";
 import { ENDED_LOG_MS, type RetentionLimits } from "./log_retention.ts";
 import { readLog } from "./log_reader.ts";
 import { text } from "./testing.ts";

@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { isProcessOf, ownGroupOf } from "../container/processes.ts";
+import { isProcessOf, ownGroupOf } from "../kernel/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";

@@ -1,7 +1,7 @@
 import { ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { makePrivateDirectory, namesIn } from "./io_error.ts";
-import { formatLogOwner } from "./log_owner.ts";
+import { formatLogOwner } from "../contract/logs.ts";
 
 /**
  * Maintains a directory with a symbolic link `NAME@ID.log` to each container's log. The link names tell log

@@ -6,7 +6,7 @@
  */
 
 import { fairShares } from "../lib/fair_share.ts";
-import { applicationOf } from "./log_owner.ts";
+import { applicationOf } from "../contract/logs.ts";
 
 /** How long the log of a removed replica is kept, in milliseconds. */
 export const REPLICA_LOG_MS = 7 * 24 * 3_600_000;

@@ -27,7 +27,7 @@ import { EndedLogs } from "./ended_logs.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { canPunchHoles, LogFile } from "./log_file.ts";
 import { LogLinks } from "./log_links.ts";
-import { LOG_OWNER_LABEL, type LogOwner, NO_OWNER, parseLogOwner } from "./log_owner.ts";
+import { LOG_OWNER_LABEL, type LogOwner, NO_OWNER, parseLogOwner } from "../contract/logs.ts";
 import { readDatedLog } from "./log_reader.ts";
 import type { LogLimits } from "./log_window.ts";
 import { endWriter, showPrompts, startWriter, writerOfShim } from "./output/log_writer.ts";

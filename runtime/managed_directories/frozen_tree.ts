@@ -7,7 +7,7 @@
 
 import { Buffer } from "node:buffer";
 import { buffer } from "node:stream/consumers";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { FREEZING_PROCESS } from "../volumes/change_watch.ts";
 import { FileHelper } from "../volumes/file_helper.ts";

@@ -5,7 +5,7 @@
  * directory is renamed.
  */
 
-import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { locationOf, MANAGED_DIRECTORY_PREFIX, type ManagedDirectory } from "./store.ts";

@@ -13,7 +13,7 @@
 
 import { existsSync, readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
 import { until } from "../../tests/support/until.ts";
 import { WatchdogFence } from "../container/fence.ts";

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];

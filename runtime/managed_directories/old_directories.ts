@@ -7,7 +7,7 @@
  */
 import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
-import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import { mountsAt, readMountTable } from "../volumes/mount_table.ts";

@@ -1,7 +1,7 @@
 import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
-import { diskLevelOf, formatSize } from "../disk_level.ts";
-import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
+import { diskLevelOf, formatSize } from "../kernel/disk_level.ts";
+import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll, syncDirectory } from "../lib/files.ts";
 import { type IdMaps, mountAtPrivatePath } from "../userns/private_mount.ts";

@@ -5,7 +5,7 @@ import { constants } from "node:fs";
 import { readdir } from "node:fs/promises";
 import { posix } from "node:path";
 import { cString, libc } from "../deno/c_library.ts";
-import { type ForeignFile, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, PathError } from "../trees/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { eachRecord, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";

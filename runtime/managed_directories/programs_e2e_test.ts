@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { openWithoutLinks } from "../trees/foreign_trees.ts";
 import { MAX_COMMAND_OUTPUT_BYTES } from "../lib/command.ts";
 import { heldDirectories, programsIn } from "./programs.ts";
 import { OpenShell } from "./testing.ts";

@@ -6,7 +6,7 @@
 
 import { basename, dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
-import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { openRoot, openWithoutLinks } from "../files/foreign_trees.ts";
+import { openRoot, openWithoutLinks } from "../trees/foreign_trees.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { exists, ignoreMissing, syncDirectory } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
 import { until } from "../../tests/support/until.ts";
-import { openWithoutLinks } from "../files/foreign_trees.ts";
+import { openWithoutLinks } from "../trees/foreign_trees.ts";
 import { retry } from "../lib/retry.ts";
 import { run } from "../mirror/context.ts";
 import { LiveCopy } from "../volumes/live_copy.ts";

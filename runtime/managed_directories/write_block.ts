@@ -13,7 +13,7 @@
 import { Buffer } from "node:buffer";
 import { existsSync, lstatSync } from "node:fs";
 import { basename, dirname } from "node:path";
-import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
+import { type ForeignFile, openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, removeAll, writeAtomically } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";

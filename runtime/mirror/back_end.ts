@@ -1,4 +1,4 @@
-import { diskLevelOf } from "../disk_level.ts";
+import { diskLevelOf } from "../kernel/disk_level.ts";
 import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";

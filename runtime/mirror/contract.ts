@@ -5,7 +5,7 @@
  *
  * @module
  */
-import type { DiskLevel } from "../disk_level.ts";
+import type { DiskLevel } from "../kernel/disk_level.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { CopyAge, MountIdentity } from "./stamp.ts";
 import type { OnProgress } from "../lib/progress.ts";

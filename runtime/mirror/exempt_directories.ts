@@ -12,7 +12,7 @@
 import { open, readdir } from "node:fs/promises";
 import { posix } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
-import { type ForeignFile, OPENAT2, openRoot } from "../files/foreign_trees.ts";
+import { type ForeignFile, OPENAT2, openRoot } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isPartOfMount } from "../managed_directories/programs.ts";

@@ -1,4 +1,4 @@
-import { refreshSize } from "../files/perl_calls.ts";
+import { refreshSize } from "../trees/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open, statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { BYTES_PER_INODE, EXT4_FEATURES, formatSize } from "../disk_level.ts";
+import { BYTES_PER_INODE, EXT4_FEATURES, formatSize } from "../kernel/disk_level.ts";
 import { allDone, nextTurn } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";

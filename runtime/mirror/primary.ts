@@ -1,5 +1,5 @@
 import { Mutex } from "async-mutex";
-import { type DiskLevel, formatSize } from "../disk_level.ts";
+import { type DiskLevel, formatSize } from "../kernel/disk_level.ts";
 import { AbortScope, allDone, Cached, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory } from "../lib/files.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import { diskLevelOf } from "../disk_level.ts";
+import { diskLevelOf } from "../kernel/disk_level.ts";
 import { run } from "./context.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";

@@ -1,4 +1,4 @@
-import { diskLevelOf } from "../disk_level.ts";
+import { diskLevelOf } from "../kernel/disk_level.ts";
 import type { CopyContext } from "./context.ts";
 import { MIRROR_FLOOR } from "./contract.ts";
 import { Daemon } from "./daemon.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { seedFile, seedIfEmpty } from "../volumes/seed.ts";
 import { run } from "./context.ts";

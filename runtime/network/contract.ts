@@ -1,4 +1,4 @@
-import type { NetworkRules } from "./rules.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import type { HostAccess } from "./ruleset.ts";
 
 /**

@@ -60,7 +60,7 @@ import { PortForwarding } from "./published_ports.ts";
 import { resetClients, resetConnections } from "./resets.ts";
 import { addressRanges, RecentlyFreedAddresses } from "./freed_addresses.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
-import type { NetworkRules } from "./rules.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { SleepGates } from "./sleep/mod.ts";
 import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK, parseSubnet, type Subnet } from "./subnet.ts";
@@ -74,7 +74,7 @@ import {
 import { isFilteredRange } from "../userns/id_ranges.ts";
 
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
-export type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
+export type { EgressRule, NetworkRules, PortRange } from "../contract/network_rules.ts";
 export { parseSubnet, type Subnet } from "./subnet.ts";
 export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 

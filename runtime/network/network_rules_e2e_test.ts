@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerNetwork } from "./contract.ts";
-import type { NetworkRules } from "./rules.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import { assertCutOff, assertReaches, OUTSIDE, serve, Site } from "./testing.ts";
 
 /** Creates a site with an outside machine that serves on 8080 and 9090. */

@@ -1,7 +1,7 @@
 import { ignoreMissing, readIfExists, writeAtomically } from "../lib/files.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
 import { type CniResult, type VethLink, vethLink } from "./cni.ts";
-import type { NetworkRules } from "./rules.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import type { IsolatedContainer } from "./ruleset.ts";
 
 /**

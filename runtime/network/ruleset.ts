@@ -15,10 +15,15 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
 import { QUERY_LIMIT_BLOCKS } from "./egress/packet_rates.ts";
-import { METADATA_NETWORKS, SNAT_ADDRESS } from "./private_address.ts";
+import { METADATA_NETWORKS, SNAT_ADDRESS } from "../lib/private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
-import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
+import {
+  type EgressRule,
+  formatPorts,
+  type NetworkRules,
+  type PortRange,
+} from "../contract/network_rules.ts";
 import { DEFAULT_VIRTUAL_NETWORK, nftNetworks, type Subnet } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL, OPEN_PORT_MARK } from "./tables.ts";
 import { PROXY_USER } from "../lib/processes.ts";

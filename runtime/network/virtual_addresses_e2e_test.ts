@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
 import { TUNNEL_INTERFACE } from "./interface_names.ts";
 import type { ContainerNetwork } from "./mod.ts";
-import type { NetworkRules } from "./rules.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import { assertCutOff, assertReaches, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
 import type { PrivateNetworkRules } from "./virtual_addresses.ts";
 

@@ -1,4 +1,4 @@
-import type { SecurityOptions } from "../container_options.ts";
+import type { SecurityOptions } from "../contract/container_options.ts";
 
 /**
  * Capabilities of root in a container: Docker's default set without four that ordinary services do not need.

@@ -1,4 +1,4 @@
-import type { ProcessOptions } from "../container_options.ts";
+import type { ProcessOptions } from "../contract/container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 

@@ -1,4 +1,4 @@
-import { type ForeignFile, openRoot, PathError } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot, PathError } from "../trees/foreign_trees.ts";
 
 /** Extended attributes that mark a directory as opaque in overlayfs: it hides directories of the same name in lower layers. */
 const OPAQUE_ATTRIBUTES = ["trusted.overlay.opaque", "user.overlay.opaque"];

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import type { LayerFiles } from "./layer_files.ts";
 
 /** Maximum number of path components to resolve, including the components of symbolic links' targets. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import { cgroupMode, requireMemoryCgroup, unifiedSwapAccounting } from "./cgroup.ts";
 import { hostsFile } from "./host_files.ts";
-import { inUserNamespace } from "./user_namespace.ts";
+import { inUserNamespace } from "../userns/oci_spec.ts";
 import {
   buildSpec,
   MAX_ARGUMENT_BYTES,
@@ -14,7 +14,7 @@ import {
   type SpecContext,
 } from "./spec.ts";
 import { parseImageConfig } from "./image_config.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { LayerFiles } from "./layer_files.ts";
 import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
 import { snapshotLayers } from "./rootfs.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { HOST_GATEWAY } from "../engine.ts";
-import type { EgressRule } from "../network/rules.ts";
+import type { EgressRule } from "../contract/network_rules.ts";
 import { containerResolvConf, parseResolvConf, type ResolvConfOptions } from "./resolv_conf.ts";
 
 const GATEWAY = "10.1.0.1", STUB = "nameserver 127.0.0.53\noptions edns0\nsearch lan\n";

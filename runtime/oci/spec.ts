@@ -1,11 +1,11 @@
-import type { HostNamespace, NetworkMode, SecurityOptions, Ulimit } from "../container_options.ts";
+import type { HostNamespace, NetworkMode, SecurityOptions, Ulimit } from "../contract/container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
 import { addedCapabilities, rootCapabilities } from "./capabilities.ts";
 import type { ImageProcess } from "./image_config.ts";
 import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
-import type { ProcessOptions } from "../container_options.ts";
+import type { ProcessOptions } from "../contract/container_options.ts";
 import type { SpecSeccomp } from "./seccomp.ts";
 import type { SpecUser } from "./user.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerEngine, ContainerEvent, ContainerSpec } from "../engine.ts";
-import { LOG_OWNER_LABEL } from "../io/log_owner.ts";
+import { LOG_OWNER_LABEL } from "../contract/logs.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /** An engine under test, with operations that {@linkcode ContainerEngine} does not have. */

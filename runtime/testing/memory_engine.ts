@@ -19,10 +19,10 @@ import {
   type RemoveOptions,
   type RestartOptions,
 } from "../engine.ts";
-import type { FileAccess, FilePart, FileUpload } from "../files/file_access.ts";
+import type { FileAccess, FilePart, FileUpload } from "../contract/file_access.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
-import { LOG_OWNER_LABEL, parseLogOwner } from "../io/log_owner.ts";
+import { LOG_OWNER_LABEL, parseLogOwner } from "../contract/logs.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";

@@ -1,4 +1,10 @@
-import { type DiskAmount, type DiskLevel, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
+import {
+  type DiskAmount,
+  type DiskLevel,
+  type DiskLevels,
+  type DiskUsage,
+  sumOf,
+} from "../kernel/disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
 import type { ReplacedMount } from "../volumes/replaced_sources.ts";
 import { MemoryFiles } from "./memory_engine.ts";

@@ -1,6 +1,6 @@
 import { basename, dirname } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { IdMappedMount } from "./id_mapped_mounts.ts";
 

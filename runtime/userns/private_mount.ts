@@ -1,5 +1,5 @@
 import { type IdExtent, MountCalls } from "./mount_calls.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 
 /** The id maps of a user namespace. */
 export interface IdMaps {

@@ -9,7 +9,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { specJson } from "../containerd/any.ts";
-import { diskLevelOf, type Reclaim } from "../disk_level.ts";
+import { diskLevelOf, type Reclaim } from "../kernel/disk_level.ts";
 import type { ContainerUsage } from "../engine.ts";
 import type { ExecRelay } from "../io/exec.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";

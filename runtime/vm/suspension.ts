@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
-import type { RamFile } from "../container_options.ts";
+import type { RamFile } from "../contract/container_options.ts";
 import { sleep } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { fileIdentity } from "./boot_files.ts";

@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
-import type { RamFile, ShareMount, VolumeMount } from "../container_options.ts";
+import type { RamFile, ShareMount, VolumeMount } from "../contract/container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
@@ -12,7 +12,7 @@ import { anonymousName } from "./generated_names.ts";
 import { declaredTargets, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
 import { fnv1a } from "../lib/text.ts";
 import { seedFile, seedIfEmpty, seedVolume } from "./seed.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
 
 /** Flags of all mounts that a workload requests. They disable device files and setuid bits. */

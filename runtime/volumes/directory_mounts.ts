@@ -1,6 +1,6 @@
 import { posix } from "node:path";
-import { type AllowedPath, type Allowlist, notAllowed, pathEntry } from "../allowlist.ts";
-import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
+import { type AllowedPath, type Allowlist, notAllowed, pathEntry } from "../access/allowlist.ts";
+import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";

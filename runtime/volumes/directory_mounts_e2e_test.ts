@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { writeTar } from "../../tests/support/tar.ts";
 import { assertClean, EngineBench } from "../container/testing.ts";
-import { Allowlist } from "../allowlist.ts";
-import type { BindMount, VolumeMount } from "../container_options.ts";
+import { Allowlist } from "../access/allowlist.ts";
+import type { BindMount, VolumeMount } from "../contract/container_options.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 
 /** Python program that tries each way to give a file a privilege, and prints those that work. */

@@ -1,7 +1,7 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import type { DiskAmount } from "../disk_level.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { DiskAmount } from "../kernel/disk_level.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";

@@ -7,7 +7,7 @@
  */
 import { Buffer } from "node:buffer";
 import { cString, libcAsync } from "../deno/c_library.ts";
-import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
+import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 

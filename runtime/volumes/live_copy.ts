@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { type Changes, ChangeWatch } from "./change_watch.ts";
 import { FileHelper } from "./file_helper.ts";

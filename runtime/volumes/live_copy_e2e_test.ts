@@ -3,7 +3,7 @@ import { TestDisk } from "../../tests/support/disk.ts";
 import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts";
 import { ChangeWatch } from "./change_watch.ts";
 import { removeWithMounts } from "../../tests/support/containerd.ts";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { ManagedMountCalls } from "../managed_directories/mount_calls.ts";
 import { LiveCopy } from "./live_copy.ts";
 

@@ -1,8 +1,8 @@
 /** Decides which host files and directories a container can mount. Nothing in this file modifies them. */
 
 import { posix } from "node:path";
-import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowlist.ts";
-import type { BindMount } from "../container_options.ts";
+import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../access/allowlist.ts";
+import type { BindMount } from "../contract/container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";

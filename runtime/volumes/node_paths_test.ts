@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { allowedPath } from "../allowlist.ts";
+import { allowedPath } from "../access/allowlist.ts";
 import { checkContainment, resolveSources } from "./node_paths.ts";
 
 const allowing = (...entries: string[]) => entries.map((entry) => allowedPath(entry)!);

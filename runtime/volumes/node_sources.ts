@@ -1,4 +1,4 @@
-import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
+import { type ForeignFile, openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";

@@ -5,7 +5,7 @@
  */
 
 import { posix } from "node:path";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { type HostMount, isHidden, managedMounts } from "./mount_table.ts";

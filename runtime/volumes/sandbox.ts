@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "./set_id_guard.ts";
 

@@ -4,8 +4,8 @@ import { posix } from "node:path";
 import { createReadStream } from "node:fs";
 import { dirname } from "node:path";
 import { buffer } from "node:stream/consumers";
-import type { RamFile } from "../container_options.ts";
-import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
+import type { RamFile } from "../contract/container_options.ts";
+import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {

@@ -10,7 +10,7 @@
  */
 
 import { createHash } from "node:crypto";
-import type { RamFile } from "../container_options.ts";
+import type { RamFile } from "../contract/container_options.ts";
 
 /** Content, owner and mode of a project's file that a deployment writes into a volume. */
 export type SeededFile = Pick<RamFile, "data" | "uid" | "gid" | "mode">;

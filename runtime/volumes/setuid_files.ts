@@ -6,7 +6,7 @@
 import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 import { openedPath } from "./sandbox.ts";
-import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { ForeignFile } from "../trees/foreign_trees.ts";
 
 /**
  * Label that gives a container the seccomp filter that forbids creating setuid files, from its next start on,

@@ -1,8 +1,8 @@
 import { lookup } from "node:dns/promises";
 import { dirname } from "node:path";
-import type { RamFile, ShareMount } from "../container_options.ts";
+import type { RamFile, ShareMount } from "../contract/container_options.ts";
 import type { ContainerSpec, CreateOptions } from "../engine.ts";
-import { mountCommand, UNMOUNT_LAZILY } from "../files/perl_calls.ts";
+import { mountCommand, UNMOUNT_LAZILY } from "../trees/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { EngineBench } from "../container/testing.ts";
 import type { ContainerMount } from "../engine.ts";
-import { openRoot } from "../files/foreign_trees.ts";
+import { openRoot } from "../trees/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { seedIfEmpty, seedVolume } from "./seed.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { parseMountTable } from "../../runtime/volumes/mount_table.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";

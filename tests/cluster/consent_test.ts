@@ -4,8 +4,8 @@ import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CoverService } from "../../proto/gen/hypercore/v1/cover_pb.ts";
-import { fileIdOf } from "../../runtime/write_history.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { fileIdOf } from "../../runtime/access/write_history.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 

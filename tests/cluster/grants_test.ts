@@ -3,7 +3,7 @@ import { readDataFormat } from "../../agent/node/data_format.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { until } from "../support/until.ts";
 import { write } from "../support/write_file.ts";
 import { startMountingNodes } from "./mounting_nodes.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { RootAccess } from "../../agent/node/root_access.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { until } from "../support/until.ts";

@@ -1,4 +1,4 @@
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import type { LayerAccess } from "../../runtime/oci/layered_fs.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";

@@ -10,7 +10,7 @@ import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/ge
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts";

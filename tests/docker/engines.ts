@@ -1,4 +1,4 @@
-import { Allowlist } from "../../runtime/allowlist.ts";
+import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { LiveAgent, type Outcome } from "../e2e/support/live_agent.ts";
 import { TestDocker } from "../support/docker.ts";
 import { TestHost } from "../support/host.ts";

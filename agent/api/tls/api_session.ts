@@ -11,7 +11,7 @@ import {
   Http2Link,
   type Http2LinkOptions,
   requestOver,
-} from "../../../runtime/http2_link.ts";
+} from "../../../runtime/http2/link.ts";
 
 export interface ApiSessionOptions extends Http2LinkOptions {
   /**

@@ -8,9 +8,9 @@ import { basename } from "node:path";
 import { buffer } from "node:stream/consumers";
 import type { ContentFile } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_CONTENT_BYTES } from "../core/limits.ts";
-import { type FileStatus, readSmallFile } from "../../../runtime/files/small_files.ts";
+import { type FileStatus, readSmallFile } from "../../../runtime/trees/small_files.ts";
 import { tarOf } from "../../../runtime/lib/tar_writer.ts";
-import { type OpenedPath, openPath } from "../../../runtime/files/resolved_paths.ts";
+import { type OpenedPath, openPath } from "../../../runtime/trees/resolved_paths.ts";
 
 /** Block size of tar archives, in bytes. */
 const BLOCK_BYTES = 512;

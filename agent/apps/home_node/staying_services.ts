@@ -7,7 +7,7 @@ import { create } from "@bufbuild/protobuf";
 import { HomeTieSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Service, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HomeNode } from "../../../proto/gen/hypercore/v1/home_pb.ts";
-import { HOST_GATEWAY } from "../../../runtime/container_options.ts";
+import { HOST_GATEWAY } from "../../../runtime/contract/container_options.ts";
 import { hasPlacement } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedService } from "../../spec/namespaces.ts";

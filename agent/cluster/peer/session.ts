@@ -3,7 +3,7 @@ import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2_link.ts";
+import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2/link.ts";
 import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/transcript.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";

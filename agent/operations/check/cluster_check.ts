@@ -6,10 +6,10 @@ import {
   NodeProbeSchema,
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { Allowlist, splitEntry } from "../../../runtime/allowlist.ts";
-import { type DiskLevel, diskLevelOf, RESOURCES } from "../../../runtime/disk_level.ts";
+import { Allowlist, splitEntry } from "../../../runtime/access/allowlist.ts";
+import { type DiskLevel, diskLevelOf, RESOURCES } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import { removablePackages } from "../../../runtime/host_packages.ts";
+import { removablePackages } from "../../../runtime/machine/host_packages.ts";
 import { AbortScope, nextTurn, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";

@@ -1,4 +1,4 @@
-import { KERNEL_MINIMUMS, kernelLimitUses } from "../../../runtime/kernel_limits.ts";
+import { KERNEL_MINIMUMS, kernelLimitUses } from "../../../runtime/machine/kernel_limits.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";

@@ -9,7 +9,7 @@ import {
   pathEntry,
   splitEntry,
   subjectOf,
-} from "../../../runtime/allowlist.ts";
+} from "../../../runtime/access/allowlist.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";

@@ -14,7 +14,7 @@ import {
   pathsFor,
   refusedBy,
   splitEntry,
-} from "../../../runtime/allowlist.ts";
+} from "../../../runtime/access/allowlist.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { allowedDirectory, missingEntries } from "../../../runtime/volumes/node_paths.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";

@@ -13,9 +13,9 @@ import {
   pathEntry,
   pathsFor,
   subjectOf,
-} from "../../../runtime/allowlist.ts";
-import { DeclaredPaths } from "../../../runtime/declared_paths.ts";
-import { DeployedPaths } from "../../../runtime/deployed_paths.ts";
+} from "../../../runtime/access/allowlist.ts";
+import { DeclaredPaths } from "../../../runtime/access/declared_paths.ts";
+import { DeployedPaths } from "../../../runtime/access/deployed_paths.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 import { allowedDirectory, follow } from "../../../runtime/volumes/node_paths.ts";

@@ -1,4 +1,4 @@
-import { applicationOf } from "../../../runtime/io/log_owner.ts";
+import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { LogsOptions } from "./types.ts";
 

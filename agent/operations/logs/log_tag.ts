@@ -5,7 +5,7 @@
  */
 
 import type { ContainerLog } from "../../../runtime/engine.ts";
-import { applicationOf } from "../../../runtime/io/log_owner.ts";
+import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 
 /**

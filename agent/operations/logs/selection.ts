@@ -1,4 +1,4 @@
-import { applicationOf } from "../../../runtime/io/log_owner.ts";
+import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";

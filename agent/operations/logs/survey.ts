@@ -1,5 +1,5 @@
 import { type NodeLog, NodeLogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
-import { applicationOf } from "../../../runtime/io/log_owner.ts";
+import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";

@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { openRoot } from "../../../runtime/files/foreign_trees.ts";
+import { openRoot } from "../../../runtime/trees/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
 import type { AppStore } from "../../apps/app_store.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { PreviewRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { Allowlist } from "../../../runtime/allowlist.ts";
+import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { NodeDevices } from "../../workloads/admission.ts";
 import { request, startManager } from "../../workloads/testing.ts";

@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../../runtime/allowlist.ts";
+import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../../runtime/access/allowlist.ts";
 import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {

@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { TOUCH_ACCESS_TIME } from "../../../runtime/files/perl_calls.ts";
+import { TOUCH_ACCESS_TIME } from "../../../runtime/trees/perl_calls.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, ignoreMissing, syncFileSystem } from "../../../runtime/lib/files.ts";

@@ -6,7 +6,7 @@
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { Registry } from "prom-client";
-import type { Reclaim } from "../../../runtime/disk_level.ts";
+import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";

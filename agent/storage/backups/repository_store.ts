@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { create, equals, fromJsonString, toJsonString } from "@bufbuild/protobuf";
-import type { Reclaim } from "../../../runtime/disk_level.ts";
+import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import {
   type Backup,
   type BackupCatalog,

@@ -8,7 +8,7 @@ import {
   RECLAIM_MS,
   reserveOf,
   RESOURCES,
-} from "../../../runtime/disk_level.ts";
+} from "../../../runtime/kernel/disk_level.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import {

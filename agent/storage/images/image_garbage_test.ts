@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { DiskAmount, DiskLevel } from "../../../runtime/disk_level.ts";
+import type { DiskAmount, DiskLevel } from "../../../runtime/kernel/disk_level.ts";
 import type { StoredImage } from "../../../runtime/image/mod.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";

@@ -1,4 +1,4 @@
-import type { Reclaim } from "../../../runtime/disk_level.ts";
+import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type {
   Credentials,
   EnsureOptions,

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { DiskLevel, Reclaim } from "../../../runtime/disk_level.ts";
+import type { DiskLevel, Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";

@@ -11,7 +11,7 @@ import {
   IdentifiedPathSchema,
   type SettleCoversRequest,
 } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
-import { openWithoutLinks } from "../../../runtime/files/foreign_trees.ts";
+import { openWithoutLinks } from "../../../runtime/trees/foreign_trees.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
@@ -29,8 +29,8 @@ import {
   ManagedDirectoryStore,
 } from "../../../runtime/managed_directories/store.ts";
 import { otherMountsOf, programsIn } from "../../../runtime/managed_directories/programs.ts";
-import { writablePathsOf } from "../../../runtime/writable_paths.ts";
-import { writersOf } from "../../../runtime/write_history.ts";
+import { writablePathsOf } from "../../../runtime/machine/writable_paths.ts";
+import { writersOf } from "../../../runtime/access/write_history.ts";
 import { clientApi } from "../../rpc/access.ts";
 import { all, rules } from "../../rpc/scope.ts";
 import type { Feature } from "../../rpc/mod.ts";

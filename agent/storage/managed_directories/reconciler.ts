@@ -1,5 +1,5 @@
 import { join, relative } from "node:path";
-import type { Allowlist } from "../../../runtime/allowlist.ts";
+import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";

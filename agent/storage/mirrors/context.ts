@@ -1,4 +1,4 @@
-import type { Ballast } from "../../../runtime/ballast.ts";
+import type { Ballast } from "../../../runtime/machine/ballast.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";

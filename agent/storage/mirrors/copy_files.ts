@@ -1,5 +1,5 @@
 import { readdir } from "node:fs/promises";
-import { diskLevelOf, formatSize, type Reclaim } from "../../../runtime/disk_level.ts";
+import { diskLevelOf, formatSize, type Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";

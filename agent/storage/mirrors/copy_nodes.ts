@@ -1,5 +1,5 @@
 import type { Client } from "@connectrpc/connect";
-import { RECLAIM_MS } from "../../../runtime/disk_level.ts";
+import { RECLAIM_MS } from "../../../runtime/kernel/disk_level.ts";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";

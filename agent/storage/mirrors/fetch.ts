@@ -1,4 +1,4 @@
-import { formatSize } from "../../../runtime/disk_level.ts";
+import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {

@@ -1,4 +1,4 @@
-import { formatSize } from "../../../runtime/disk_level.ts";
+import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";

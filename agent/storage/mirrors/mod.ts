@@ -8,7 +8,7 @@
  */
 
 import type { Registry } from "prom-client";
-import type { Reclaim } from "../../../runtime/disk_level.ts";
+import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";

@@ -1,4 +1,4 @@
-import { formatSize } from "../../../runtime/disk_level.ts";
+import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, writeAtomically } from "../../../runtime/lib/files.ts";

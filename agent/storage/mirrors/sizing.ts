@@ -1,4 +1,4 @@
-import { formatSize } from "../../../runtime/disk_level.ts";
+import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, growsByItself, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";

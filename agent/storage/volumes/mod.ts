@@ -31,7 +31,7 @@ import {
   type LocalVolumesOptions,
 } from "./volume_service.ts";
 import { VoteStore } from "./vote_store.ts";
-import { Allowlist } from "../../../runtime/allowlist.ts";
+import { Allowlist } from "../../../runtime/access/allowlist.ts";
 
 const VOTES_FILE = "volume-votes";
 

@@ -1,5 +1,5 @@
 import { statfs } from "node:fs/promises";
-import type { Reclaim } from "../../../runtime/disk_level.ts";
+import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -35,7 +35,7 @@ import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumePrimary } from "./volume_records.ts";
-import type { Allowlist } from "../../../runtime/allowlist.ts";
+import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";

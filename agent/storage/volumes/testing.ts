@@ -13,7 +13,7 @@ import { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
 import { VolumeRecords } from "./volume_records.ts";
 import { VoteStore } from "./vote_store.ts";
-import { Allowlist } from "../../../runtime/allowlist.ts";
+import { Allowlist } from "../../../runtime/access/allowlist.ts";
 
 /**
  * A fake of the watchdog that enforces leases. It only stores its deadlines. Its clock is ahead by `skewMs`.

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
-import { RECLAIM_MS } from "../../../runtime/disk_level.ts";
+import { RECLAIM_MS } from "../../../runtime/kernel/disk_level.ts";
 import {
   type ImportVolumeRequest,
   ImportVolumeRequestSchema,

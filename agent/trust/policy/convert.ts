@@ -8,7 +8,7 @@ import {
   type NetworkRules,
   parseCidr,
   type PortRange,
-} from "../../../runtime/network/rules.ts";
+} from "../../../runtime/contract/network_rules.ts";
 import {
   DEFAULT_SCORING,
   defined,

@@ -1,7 +1,7 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { NetworkRules } from "../../../runtime/network/rules.ts";
+import type { NetworkRules } from "../../../runtime/contract/network_rules.ts";
 import {
   CAPACITY_RULE,
   checkRequest,

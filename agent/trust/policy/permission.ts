@@ -2,7 +2,7 @@ import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
 import type { SecurityOptions } from "../../../runtime/engine.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { addedCapabilities } from "../../../runtime/oci/capabilities.ts";
-import { formatPorts, includesPort, type PortRange } from "../../../runtime/network/rules.ts";
+import { formatPorts, includesPort, type PortRange } from "../../../runtime/contract/network_rules.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { anyOf, glob, imagePattern, parseImageName, repositoryPattern } from "./pattern.ts";

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { NetworkRules, PortRange } from "../../../runtime/network/rules.ts";
+import type { NetworkRules, PortRange } from "../../../runtime/contract/network_rules.ts";
 
 /** Maximum size of a policy file, in bytes. A larger file is rejected. */
 export const MAX_POLICY_BYTES = 262_144;

@@ -11,7 +11,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { cutText, MAX_ANSWER_BYTES, MAX_REFUSAL_BYTES } from "../../rpc/cluster_messages.ts";
-import type { NetworkRules } from "../../../runtime/network/rules.ts";
+import type { NetworkRules } from "../../../runtime/contract/network_rules.ts";
 import type { Evaluation } from "./evaluate.ts";
 import type { PlacementRequest, Violation } from "./candidates.ts";
 import type { Policy } from "./policy.ts";

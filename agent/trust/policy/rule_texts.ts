@@ -1,4 +1,4 @@
-import { type EgressRule, formatPorts, type NetworkRules } from "../../../runtime/network/rules.ts";
+import { type EgressRule, formatPorts, type NetworkRules } from "../../../runtime/contract/network_rules.ts";
 import { LIMITS, selectorText } from "./node_rules.ts";
 import { layersOf } from "./evaluate.ts";
 import type { NodeRules, Policy } from "./policy.ts";

@@ -9,7 +9,7 @@ import {
   MAX_NETWORK_RULES,
   type NetworkRules,
   parseCidr,
-} from "../../../runtime/network/rules.ts";
+} from "../../../runtime/contract/network_rules.ts";
 import { defined, type NodeRules, type Permissions, type Policy } from "./policy.ts";
 
 /**

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { includesPort, MAX_NETWORK_RULES } from "../../../runtime/network/rules.ts";
+import { includesPort, MAX_NETWORK_RULES } from "../../../runtime/contract/network_rules.ts";
 import { evaluate } from "./evaluate.ts";
 import type { Candidate } from "./candidates.ts";
 import type { Policy } from "./policy.ts";

@@ -13,7 +13,11 @@ import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { decodeText, withLineFeeds } from "../../../runtime/lib/text_files/decode.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
-import { findFloatingLeftovers, findHostLeftovers, hasContainers } from "../../../runtime/host_leftovers.ts";
+import {
+  findFloatingLeftovers,
+  findHostLeftovers,
+  hasContainers,
+} from "../../../runtime/machine/host_leftovers.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_API, DEFAULT_DATA_DIR } from "../../options/mod.ts";

@@ -1,4 +1,4 @@
-import { AGENT_PACKAGES } from "../../../runtime/host_packages.ts";
+import { AGENT_PACKAGES } from "../../../runtime/machine/host_packages.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { removablePackages } from "../../../runtime/host_packages.ts";
+import { removablePackages } from "../../../runtime/machine/host_packages.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { ScratchApt } from "../../../tests/support/scratch_apt.ts";
 import type { Io } from "../../io.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path";
-import { AGENT_PACKAGES } from "../../../runtime/host_packages.ts";
+import { AGENT_PACKAGES } from "../../../runtime/machine/host_packages.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Io } from "../../io.ts";
 import { missingPackages } from "./machine.ts";

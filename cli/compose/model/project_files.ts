@@ -5,7 +5,7 @@ import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
 import { managedDirectories } from "../managed_directories.ts";
-import { isLink } from "../../../runtime/files/resolved_paths.ts";
+import { isLink } from "../../../runtime/trees/resolved_paths.ts";
 import { statOf } from "../local_files.ts";
 import { AccessCollector } from "../external_access.ts";
 import type { ComposeInput } from "../types.ts";

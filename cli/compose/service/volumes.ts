@@ -5,7 +5,7 @@ import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../../../agent/apps/home_node/path_contents.ts";
 import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { fileProblem, statOf } from "../local_files.ts";
-import { openPath, resolvePath } from "../../../runtime/files/resolved_paths.ts";
+import { openPath, resolvePath } from "../../../runtime/trees/resolved_paths.ts";
 import {
   booleanOf,
   entriesOf,

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { storageDaemonDir } from "../../../tests/support/storage_daemon.ts";
-import { EXT4_FEATURES } from "../../disk_level.ts";
+import { EXT4_FEATURES } from "../../kernel/disk_level.ts";
 import { runCommand } from "../../lib/command.ts";
 import { writeAtomically } from "../../lib/files.ts";
 import { silentLog } from "../../lib/log.ts";

@@ -4,7 +4,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { loopDevices } from "../../../tests/support/disk.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
-import { diskLevelOf } from "../../disk_level.ts";
+import { diskLevelOf } from "../../kernel/disk_level.ts";
 import { AbortScope } from "../../lib/async.ts";
 import { runCommand } from "../../lib/command.ts";
 import { silentLog } from "../../lib/log.ts";

@@ -1,7 +1,7 @@
 import { basename } from "node:path";
-import { openRoot } from "../../files/foreign_trees.ts";
+import { openRoot } from "../../trees/foreign_trees.ts";
 import { readCounters } from "../../container/orphaned_processes.ts";
-import { TOUCH_ACCESS_TIME } from "../../files/perl_calls.ts";
+import { TOUCH_ACCESS_TIME } from "../../trees/perl_calls.ts";
 import { reasonOf } from "../../lib/errors.ts";
 import { ignoreMissing } from "../../lib/files.ts";
 import { readMounts } from "../../lib/mounts.ts";

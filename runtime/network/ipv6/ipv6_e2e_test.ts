@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { until } from "../../../tests/support/until.ts";
 import { runCommand } from "../../lib/command.ts";
-import { removeSubnet } from "../../host_leftovers.ts";
+import { removeSubnet } from "../../machine/host_leftovers.ts";
 import { IPV6_GATEWAY, ipv6Of, nat64Of } from "./addresses.ts";
-import type { NetworkRules } from "../rules.ts";
+import type { NetworkRules } from "../../contract/network_rules.ts";
 import {
   assertCutOff,
   assertReaches,

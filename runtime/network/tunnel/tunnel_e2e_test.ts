@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { until } from "../../../tests/support/until.ts";
 import { removeIfEmpty } from "../../containerd/shim_cgroup.ts";
-import { findHostLeftovers } from "../../host_leftovers.ts";
+import { findHostLeftovers } from "../../machine/host_leftovers.ts";
 import { TUNNEL_KINDS, type TunnelKind } from "./contract.ts";
 import { TestEnd } from "./testing.ts";
 import { MAX_KEPT_ALIVE } from "./wireguard.ts";

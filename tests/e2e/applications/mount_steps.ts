@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { Allowlist } from "../../../runtime/allowlist.ts";
+import { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { MountCalls } from "../../../runtime/userns/mount_calls.ts";
 import type { LiveAgent } from "../support/live_agent.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Allowlist, HOST_PRIVILEGES } from "../../../runtime/allowlist.ts";
+import { Allowlist, HOST_PRIVILEGES } from "../../../runtime/access/allowlist.ts";
 import { busyboxImage, ociLayoutTar } from "../../support/images.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { LARGE_FILE } from "../../../runtime/ballast.ts";
+import { LARGE_FILE } from "../../../runtime/machine/ballast.ts";
 import { loopDevices } from "../../support/disk.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";

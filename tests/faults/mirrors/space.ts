@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { statSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { Random } from "../../../gossip/random.ts";
-import { diskLevelOf } from "../../../runtime/disk_level.ts";
+import { diskLevelOf } from "../../../runtime/kernel/disk_level.ts";
 import type { ListedVolume } from "../../e2e/support/mirrored_volumes.ts";
 import { DATA } from "../../e2e/support/postgres_table.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";

@@ -1,6 +1,6 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { dirname, relative } from "node:path";
-import { BALLAST_DIR } from "../../../runtime/ballast.ts";
+import { BALLAST_DIR } from "../../../runtime/machine/ballast.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { collectedHeap } from "../../bench/support/agent.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import type { Payload } from "../../../agent/operations/alerts/webhook.ts";
 import type { WorkloadJson } from "../../../cli/output/json.ts";
-import { diskLevelOf } from "../../../runtime/disk_level.ts";
+import { diskLevelOf } from "../../../runtime/kernel/disk_level.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { BOB } from "../../../agent/proxy/testing/users.ts";
 import type { TestHost } from "../../support/host.ts";
-import { LARGE_FILE } from "../../../runtime/ballast.ts";
+import { LARGE_FILE } from "../../../runtime/machine/ballast.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { Pebble } from "../../support/pebble.ts";

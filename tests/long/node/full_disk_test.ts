@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { BALLAST_DIR } from "../../../runtime/ballast.ts";
+import { BALLAST_DIR } from "../../../runtime/machine/ballast.ts";
 import { DiskNode } from "../../support/disk_node.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";

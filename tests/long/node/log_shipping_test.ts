@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { ContainerIo } from "../../../runtime/io/mod.ts";
-import { formatLogOwner, LOG_OWNER_LABEL } from "../../../runtime/io/log_owner.ts";
+import { formatLogOwner, LOG_OWNER_LABEL } from "../../../runtime/contract/logs.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { codeBlocks } from "../../support/documents.ts";
 import { fake } from "../../support/fake.ts";

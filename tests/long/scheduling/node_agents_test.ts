@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { Allowlist } from "../../../runtime/allowlist.ts";
+import { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { until } from "../../support/until.ts";
 import { clientOf, fakeMachine, isolate, startNodes } from "../../cluster/nodes.ts";

@@ -6,7 +6,7 @@
 import process from "node:process";
 import { parseArgs } from "node:util";
 import { QUOTA_NAMES, QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
-import { formatSize } from "../../../runtime/disk_level.ts";
+import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { REPLICAS, runStoreScenario } from "./scenario.ts";
 
 const { values } = parseArgs({

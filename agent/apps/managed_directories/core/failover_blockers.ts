@@ -10,7 +10,7 @@ import { pinnedDirectories, unpinnedPaths } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
 import { nodeGrants } from "../../../spec/host/host_privileges.ts";
-import { allowCommand, entryFor, pathEntry, subjectOf } from "../../../../runtime/allowlist.ts";
+import { allowCommand, entryFor, pathEntry, subjectOf } from "../../../../runtime/access/allowlist.ts";
 
 /**
  * A project whose directory is a mirrored volume, and the services that fail over together with that volume.

@@ -1,6 +1,6 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { givenSize } from "../../../storage/mirrors/core/mirror_settings.ts";
-import { formatSize, reserveOf } from "../../../../runtime/disk_level.ts";
+import { formatSize, reserveOf } from "../../../../runtime/kernel/disk_level.ts";
 import { MAX_JOURNAL_BYTES } from "../../../../runtime/mirror/contract.ts";
 import { isNearlyUsedUp } from "../../../spec/limits.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import type { DiskLevel } from "../../../../runtime/disk_level.ts";
+import type { DiskLevel } from "../../../../runtime/kernel/disk_level.ts";
 import { MAX_COPY_BYTES, MIN_COPY_BYTES } from "../../../../runtime/mirror/contract.ts";
 import { ASSUMED_BYTES, leastSize, wholeSize } from "./mirror_settings.ts";
 

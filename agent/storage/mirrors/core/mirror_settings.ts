@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { formatSize } from "../../../../runtime/disk_level.ts";
+import { formatSize } from "../../../../runtime/kernel/disk_level.ts";
 import { capacityOf, growsByItself, wantsImage } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 import {

@@ -8,7 +8,7 @@ import { runCommand } from "../../../../runtime/lib/command.ts";
 import { ignoreMissing } from "../../../../runtime/lib/files.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { openPath, resolvePath } from "../../../../runtime/files/resolved_paths.ts";
+import { openPath, resolvePath } from "../../../../runtime/trees/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";

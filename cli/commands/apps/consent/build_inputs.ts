@@ -7,7 +7,7 @@
 import { basename } from "node:path";
 import { removeAll } from "../../../../runtime/lib/files.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { type OpenedPath, openPath } from "../../../../runtime/files/resolved_paths.ts";
+import { type OpenedPath, openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { extract, pack } from "../../../file_transfer/local_tar.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Allowlist } from "../../../../runtime/allowlist.ts";
+import { Allowlist } from "../../../../runtime/access/allowlist.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import type { Io } from "../../../io.ts";

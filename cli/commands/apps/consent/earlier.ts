@@ -8,7 +8,7 @@ import { ClusterService } from "../../../../proto/gen/cluster/services/api/clust
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
-import type { ResolvedPath } from "../../../../runtime/files/resolved_paths.ts";
+import type { ResolvedPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
 import type { ProjectKey } from "../../../current_project/stored_consent.ts";
 

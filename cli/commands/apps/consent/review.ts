@@ -5,7 +5,7 @@
 
 import { dirname } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import type { ResolvedPath } from "../../../../runtime/files/resolved_paths.ts";
+import type { ResolvedPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { ComposeApplication, ExternalAccess } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";

@@ -5,7 +5,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { writablePathsOf } from "../../../../runtime/writable_paths.ts";
+import { writablePathsOf } from "../../../../runtime/machine/writable_paths.ts";
 import {
   fileIdOf,
   type IdentifiedPath,
@@ -13,11 +13,11 @@ import {
   type WritablePath,
   WriteHistory,
   writersOf,
-} from "../../../../runtime/write_history.ts";
+} from "../../../../runtime/access/write_history.ts";
 import type { Api } from "../../../client/mod.ts";
 import { managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import type { ResolvedPath } from "../../../../runtime/files/resolved_paths.ts";
+import type { ResolvedPath } from "../../../../runtime/trees/resolved_paths.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";

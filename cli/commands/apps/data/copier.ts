@@ -7,7 +7,7 @@ import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folde
 import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { apiError } from "../../../client/mod.ts";
-import { openPath } from "../../../../runtime/files/resolved_paths.ts";
+import { openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";

@@ -24,7 +24,7 @@ import type { Api } from "../../../client/mod.ts";
 import { Contents } from "../../../compose/contents.ts";
 import { enteredDirectory, managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { type ResolvedPath, resolvePath } from "../../../../runtime/files/resolved_paths.ts";
+import { type ResolvedPath, resolvePath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";

@@ -14,7 +14,7 @@ import type { Application, Content, Service } from "../../../../proto/gen/hyperc
 import { projectVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { Contents } from "../../../compose/contents.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { openPath } from "../../../../runtime/files/resolved_paths.ts";
+import { openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { ComposeApplication, ExternalAccess } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";

@@ -18,7 +18,7 @@ import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { resolvePath } from "../../../../runtime/files/resolved_paths.ts";
+import { resolvePath } from "../../../../runtime/trees/resolved_paths.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";

@@ -11,7 +11,7 @@ import { homeProblem, hostPathOf, tokenProblem } from "../../../../agent/spec/ho
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { fileIdOf } from "../../../../runtime/write_history.ts";
+import { fileIdOf } from "../../../../runtime/access/write_history.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";

@@ -10,7 +10,7 @@ import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { Api } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
-import { openPath } from "../../../../runtime/files/resolved_paths.ts";
+import { openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { pack } from "../../../file_transfer/local_tar.ts";

@@ -12,7 +12,7 @@ import { hasWebPort, hostPortsOf } from "../../../../agent/spec/ports.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { resolvePath } from "../../../../runtime/files/resolved_paths.ts";
+import { resolvePath } from "../../../../runtime/trees/resolved_paths.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { grantConsent } from "../../apps/consent/mod.ts";

@@ -41,7 +41,7 @@ export type IdentifiedPath = Message<"hypercore.v1.IdentifiedPath"> & {
   path: string;
 
   /**
-   * Id that identifies the file even after a rename; see runtime/write_history.ts.
+   * Id that identifies the file even after a rename; see runtime/access/write_history.ts.
    *
    * @generated from field: string file_id = 2;
    */
@@ -75,7 +75,7 @@ export const FindWritersResponseSchema: GenMessage<FindWritersResponse> = /*@__P
   messageDesc(file_hypercore_v1_cover, 2);
 
 /**
- * Whether workloads may have written to a path. See runtime/write_history.ts.
+ * Whether workloads may have written to a path. See runtime/access/write_history.ts.
  *
  * @generated from message hypercore.v1.PathWriters
  */

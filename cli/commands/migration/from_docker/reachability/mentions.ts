@@ -5,7 +5,7 @@
 
 import { decodeText } from "../../../../../runtime/lib/text_files/decode.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { openPath } from "../../../../../runtime/files/resolved_paths.ts";
+import { openPath } from "../../../../../runtime/trees/resolved_paths.ts";
 
 /** Maximum number of files and directories that are opened per mount. The search is breadth-first. */
 export const MAX_SEARCHED_ENTRIES = 1_000;

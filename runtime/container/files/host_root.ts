@@ -1,15 +1,15 @@
-import { isProcessOf } from "../container/processes.ts";
-import { AbortScope, untilAborted } from "../lib/async.ts";
-import { inLargeChunks } from "../lib/chunks.ts";
-import { helperEnvironment, killChild } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { syncFileSystem } from "../lib/files.ts";
+import { isProcessOf } from "../../kernel/processes.ts";
+import { AbortScope, untilAborted } from "../../lib/async.ts";
+import { inLargeChunks } from "../../lib/chunks.ts";
+import { helperEnvironment, killChild } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { syncFileSystem } from "../../lib/files.ts";
 import { memoryCgroupOf, requireSpace } from "./container_memory.ts";
-import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
-import { type ForeignFile, openRoot, PathError } from "./foreign_trees.ts";
-import { holdPath } from "./held_paths.ts";
-import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../volumes/set_id_guard.ts";
-import { FSYNC_SCRIPT } from "./perl_calls.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "../../contract/file_access.ts";
+import { type ForeignFile, openRoot, PathError } from "../../trees/foreign_trees.ts";
+import { holdPath } from "../../trees/held_paths.ts";
+import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../../volumes/set_id_guard.ts";
+import { FSYNC_SCRIPT } from "../../trees/perl_calls.ts";
 
 const TAR = "/bin/tar";
 const [ENOENT, EXDEV] = [2, 18];

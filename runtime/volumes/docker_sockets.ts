@@ -6,7 +6,7 @@ import { reasonOf } from "../lib/errors.ts";
 import { directories, ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { readMountTable } from "../volumes/mount_table.ts";
+import { readMountTable } from "./mount_table.ts";
 import { PacedConnections } from "./paced_connections.ts";
 
 /**

@@ -5,28 +5,28 @@
  */
 
 import { posix } from "node:path";
-import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
-import { decodeJson, decodeRecord, type EngineRecord } from "../container/record.ts";
-import { findSnapshot } from "../container/snapshot.ts";
-import { originalSpec } from "../container/task_namespace.ts";
-import { NO_TIMEOUT } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
-import type { ProcessSpec } from "../io/process_spec.ts";
-import { TAR_RECORD_SIZE } from "../lib/chunks.ts";
-import { AbortScope } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
+import { type EngineContext, findContainer, findTask, isAlive } from "../context.ts";
+import { decodeJson, decodeRecord, type EngineRecord } from "../record.ts";
+import { findSnapshot } from "../snapshot.ts";
+import { originalSpec } from "../task_namespace.ts";
+import { NO_TIMEOUT } from "../../containerd/client.ts";
+import { isNotFound } from "../../containerd/errors.ts";
+import type { ProcessSpec } from "../../io/process_spec.ts";
+import { TAR_RECORD_SIZE } from "../../lib/chunks.ts";
+import { AbortScope } from "../../lib/async.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { isDirectoryMount, mountsOf } from "../../volumes/container_mounts.ts";
 import { openStoppedRoot } from "./stopped_root.ts";
-import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./file_access.ts";
-import { PathError } from "./foreign_trees.ts";
+import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "../../contract/file_access.ts";
+import { PathError } from "../../trees/foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
-import { requireResponse } from "./held_paths.ts";
+import { requireResponse } from "../../trees/held_paths.ts";
 import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
-import { applicationByLabels } from "../volumes/application_label.ts";
-import { imageUsage } from "../volumes/file_tools.ts";
-import { isWithin } from "../volumes/names.ts";
-import { findSilentShare } from "../volumes/shares.ts";
+import { applicationByLabels } from "../../volumes/application_label.ts";
+import { imageUsage } from "../../volumes/file_tools.ts";
+import { isWithin } from "../../volumes/names.ts";
+import { findSilentShare } from "../../volumes/shares.ts";
 
 /** Maximum length of a path, as in the kernel. */
 const MAX_PATH_LENGTH = 4095;

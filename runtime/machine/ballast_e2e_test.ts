@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { statSync } from "node:fs";
-import { TestDisk } from "../tests/support/disk.ts";
+import { TestDisk } from "../../tests/support/disk.ts";
 import { Ballast, BALLAST_DIR, LARGE_FILE, MAX_LARGE_BYTES } from "./ballast.ts";
-import { silentLog } from "./lib/log.ts";
+import { silentLog } from "../lib/log.ts";
 
 Deno.test("a ballast is released in parts, and routine writes leave half of it", async () => {
   await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });

@@ -5,10 +5,10 @@
  * @module
  */
 import { existsSync } from "node:fs";
-import { type RunCommand, runCommand } from "./lib/command.ts";
-import { RuntimeError } from "./lib/errors.ts";
-import { ignoreMissing } from "./lib/files.ts";
-import { kernelDir, VM_PACKAGES } from "./vm/host.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
+import { kernelDir, VM_PACKAGES } from "../vm/host.ts";
 
 /** The packages whose programs the agent runs if they are installed, without those that apt never removes. */
 export const AGENT_PACKAGES: readonly string[] = [

@@ -1,7 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
-import { ALL_GROUPS } from "./spec.ts";
-import type { SpecUser } from "./user.ts";
+import { IDS_PER_CONTAINER } from "./id_ranges.ts";
+import { ALL_GROUPS } from "../oci/spec.ts";
+import type { SpecUser } from "../oci/user.ts";
 
 /** The fields of an OCI runtime spec that depend on the container's user namespace. */
 interface Spec {

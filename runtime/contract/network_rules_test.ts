@@ -1,6 +1,13 @@
 import assert from "node:assert/strict";
-import { containerChains, parseChains, withoutChains } from "./ruleset.ts";
-import { formatCidr, formatPorts, intersectCidr, intersectPorts, mergePorts, parseCidr } from "./rules.ts";
+import { containerChains, parseChains, withoutChains } from "../network/ruleset.ts";
+import {
+  formatCidr,
+  formatPorts,
+  intersectCidr,
+  intersectPorts,
+  mergePorts,
+  parseCidr,
+} from "./network_rules.ts";
 
 Deno.test("networks are parsed, formatted and intersected", () => {
   const read = (text: string) => {

@@ -1,4 +1,4 @@
-import { ignoreMissing, makeDirectory, writeAtomically } from "./lib/files.ts";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../lib/files.ts";
 
 /**
  * Maximum number of resolved paths that are stored for one mount whose host path contains symbolic links.

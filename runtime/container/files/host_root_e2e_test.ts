@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { SILENT_FILE_SERVER } from "../testing/silent_file_server.ts";
-import { openRoot } from "./foreign_trees.ts";
+import { SILENT_FILE_SERVER } from "../../testing/silent_file_server.ts";
+import { openRoot } from "../../trees/foreign_trees.ts";
 import { hostRoot } from "./host_root.ts";
 
 /** More than the threads of Deno's pool. */

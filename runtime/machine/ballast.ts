@@ -1,10 +1,10 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { Mutex } from "async-mutex";
-import { cString, libc } from "./deno/c_library.ts";
-import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
-import type { Log } from "./lib/log.ts";
-import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
+import { cString, libc } from "../deno/c_library.ts";
+import { diskFull, isDiskFull, reasonOf } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { allocateFile, ignoreMissing, syncDirectory } from "../lib/files.ts";
 
 /**
  * Name of the large ballast file in the data directory, which holds disk space that is freed when the disk is

@@ -4,10 +4,10 @@
  */
 
 import { existsSync } from "node:fs";
-import { readIfThere } from "../container/orphaned_processes.ts";
-import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
-import { CGROUP_ROOT } from "../lib/mounts.ts";
+import { readIfThere } from "../orphaned_processes.ts";
+import { runCommand } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { CGROUP_ROOT } from "../../lib/mounts.ts";
 
 /** Magic number by which statfs(2) identifies a tmpfs. */
 const TMPFS_MAGIC = 0x01021994;

@@ -1,7 +1,7 @@
 import type { Duplex } from "node:stream";
-import http2 from "./deno/http2.ts";
-import { failOnConnectionLoss, readWhole } from "./deno/http2_streams.ts";
-import { AbortScope } from "./lib/async.ts";
+import http2 from "../deno/http2.ts";
+import { failOnConnectionLoss, readWhole } from "../deno/http2_streams.ts";
+import { AbortScope } from "../lib/async.ts";
 
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
 export interface Http2LinkOptions {

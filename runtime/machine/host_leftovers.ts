@@ -5,27 +5,27 @@
  * @module
  */
 import { existsSync } from "node:fs";
-import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/orphaned_processes.ts";
-import { shimCgroup } from "./containerd/shim_cgroup.ts";
-import { RuntimeError } from "./lib/errors.ts";
-import { ignoreMissing } from "./lib/files.ts";
-import { silentLog } from "./lib/log.ts";
-import { type RunCommand, runCommand } from "./lib/command.ts";
-import { readMounts } from "./lib/mounts.ts";
-import { QemuBlockStore } from "./mirror/mod.ts";
-import { LanAddress } from "./network/floating/mod.ts";
-import { Forwarding } from "./network/forwarding.ts";
-import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
-import { Ipv6Routing } from "./network/ipv6/routing.ts";
-import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
-import { findRoutingRules } from "./network/policy/mod.ts";
-import { NetworkRecords } from "./network/records.ts";
-import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
-import { tableName } from "./network/ruleset.ts";
-import { SleepRules } from "./network/sleep/rules.ts";
-import { parseSubnet } from "./network/subnet.ts";
-import { ROUTE_PROTOCOL } from "./network/tunnel/routes.ts";
-import { AppArmor } from "./oci/apparmor.ts";
+import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "../container/orphaned_processes.ts";
+import { shimCgroup } from "../containerd/shim_cgroup.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
+import { silentLog } from "../lib/log.ts";
+import { type RunCommand, runCommand } from "../lib/command.ts";
+import { readMounts } from "../lib/mounts.ts";
+import { QemuBlockStore } from "../mirror/mod.ts";
+import { LanAddress } from "../network/floating/mod.ts";
+import { Forwarding } from "../network/forwarding.ts";
+import { portLoopNames, TUNNEL_INTERFACE } from "../network/interface_names.ts";
+import { Ipv6Routing } from "../network/ipv6/routing.ts";
+import { NETNS_DIR, NETNS_PREFIX } from "../network/netns.ts";
+import { findRoutingRules } from "../network/policy/mod.ts";
+import { NetworkRecords } from "../network/records.ts";
+import { Routing, type WriteSysctl, writeSysctl } from "../network/routing.ts";
+import { tableName } from "../network/ruleset.ts";
+import { SleepRules } from "../network/sleep/rules.ts";
+import { parseSubnet } from "../network/subnet.ts";
+import { ROUTE_PROTOCOL } from "../network/tunnel/routes.ts";
+import { AppArmor } from "../oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Matches the paths of state directories that, judging by the name, belong to Hypercore. */

@@ -1,6 +1,6 @@
 import { allowedPath, Allowlist, splitEntry } from "./allowlist.ts";
 import { DeclaredPaths } from "./declared_paths.ts";
-import { ignoreMissing, makeDirectory, writeAtomically } from "./lib/files.ts";
+import { ignoreMissing, makeDirectory, writeAtomically } from "../lib/files.ts";
 
 /**
  * Lists the allowlist entries for host paths that root's deploys and jobs have given to an application on this

@@ -1,6 +1,6 @@
 import { formatAddress, parseAddress } from "../lib/ip_address.ts";
 import { ipv4Number, ipv4Text, networkBase } from "../lib/ipv4.ts";
-import { ipv6Network, isNat64 } from "./ipv6/addresses.ts";
+import { ipv6Network, isNat64 } from "../network/ipv6/addresses.ts";
 
 /** A range of ports, inclusive. */
 export interface PortRange {
@@ -62,7 +62,7 @@ export interface Cidr {
  *
  * @example
  * ```ts
- * import { formatCidr, parseCidr } from "./rules.ts";
+ * import { formatCidr, parseCidr } from "./network_rules.ts";
  * console.assert(formatCidr(parseCidr("10.1.2.3") as { base: number; prefix: number }) === "10.1.2.3/32");
  * ```
  */

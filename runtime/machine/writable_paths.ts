@@ -1,6 +1,6 @@
-import { Allowlist } from "./allowlist.ts";
-import { locationOf, ManagedDirectoryStore } from "./managed_directories/store.ts";
-import { type WritablePath, WriteHistory } from "./write_history.ts";
+import { Allowlist } from "../access/allowlist.ts";
+import { locationOf, ManagedDirectoryStore } from "../managed_directories/store.ts";
+import { type WritablePath, WriteHistory } from "../access/write_history.ts";
 
 /**
  * Returns every path of a node that a workload can write now, or could write earlier. A workload gets a host path only through the

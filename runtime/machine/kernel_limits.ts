@@ -4,7 +4,7 @@
  */
 
 import { existsSync } from "node:fs";
-import { readIfExists } from "./lib/files.ts";
+import { readIfExists } from "../lib/files.ts";
 
 const INOTIFY = "fs.inotify.max_user_instances";
 const NEIGHBOURS = "net.ipv4.neigh.default.gc_thresh3";

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { until } from "../tests/support/until.ts";
-import { runCommand } from "./lib/command.ts";
-import { SleepRules } from "./network/sleep/rules.ts";
-import { parseSubnet } from "./network/subnet.ts";
-import { Site, SUBNET } from "./network/testing.ts";
+import { until } from "../../tests/support/until.ts";
+import { runCommand } from "../lib/command.ts";
+import { SleepRules } from "../network/sleep/rules.ts";
+import { parseSubnet } from "../network/subnet.ts";
+import { Site, SUBNET } from "../network/testing.ts";
 import { findHostLeftovers, hasContainers } from "./host_leftovers.ts";
 
 async function sh(script: string): Promise<void> {

@@ -1,8 +1,8 @@
-import type { EngineContext } from "../container/context.ts";
-import type { ProcessSession } from "../engine.ts";
-import { GUEST_TOOLS } from "../vm/specs.ts";
-import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
-import { PathError } from "./foreign_trees.ts";
+import type { EngineContext } from "../context.ts";
+import type { ProcessSession } from "../../engine.ts";
+import { GUEST_TOOLS } from "../../vm/specs.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "../../contract/file_access.ts";
+import { PathError } from "../../trees/foreign_trees.ts";
 
 const TAR = `${GUEST_TOOLS}/gnutar`;
 /** Shell command that runs tar with the guest's libraries instead of the image's, and with the script's arguments. */

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
-import { FakeTime } from "../tests/support/fake_time.ts";
-import http2 from "./deno/http2.ts";
-import { ContainerdClient } from "./containerd/client.ts";
-import { Http2Link } from "./http2_link.ts";
+import { FakeTime } from "../../tests/support/fake_time.ts";
+import http2 from "../deno/http2.ts";
+import { ContainerdClient } from "../containerd/client.ts";
+import { Http2Link } from "./link.ts";
 
 /** Starts a server on a unix socket that passes each connection to `serve`. */
 async function server(serve: (socket: net.Socket, http: http2.Http2Server) => void) {

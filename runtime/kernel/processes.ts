@@ -1,4 +1,4 @@
-import { cgroupHierarchies, readIfThere } from "./orphaned_processes.ts";
+import { cgroupHierarchies, readIfThere } from "../container/orphaned_processes.ts";
 
 /** Clock ticks per second in /proc; fixed by the kernel's interface. */
 const TICKS_PER_SECOND = 100;
