@@ -2,7 +2,7 @@ import type { AllowedPath } from "./access/allowlist.ts";
 import type { DockerSockets } from "./volumes/docker_sockets.ts";
 import type { RuntimeSelection } from "./catalog/mod.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
-import type { FileAccess } from "./contract/file_access.ts";
+import type { FileAccess } from "./container/files/container_root.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
 import type { LogOwner } from "./contract/logs.ts";
 import type { LogLimits } from "./io/log_window.ts";

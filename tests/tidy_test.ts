@@ -36,7 +36,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "gossip/net/unauthenticated_connections.ts",
     "gossip/regexp.ts",
-    "runtime/lib/private_address.ts",
+    "runtime/access/private_address.ts",
     "runtime/network/subnet.ts",
   ],
   "agent/api/dashboard": [

@@ -6,7 +6,7 @@ import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { networkOf } from "../../runtime/network/egress/cluster_networks.ts";
 import { IPV6_NETWORK } from "../../runtime/network/ipv6/addresses.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
-import { isPrivateAddress } from "../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../runtime/access/private_address.ts";
 import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
 import type { StoredRecord } from "../cluster/records/core/record.ts";
 import type { Records } from "../cluster/records/records.ts";

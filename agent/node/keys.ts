@@ -19,7 +19,7 @@ import {
 import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/members/gossip_keys.ts";
 import { JOIN_TOKEN_VARIABLE, parseJoinToken, TOKEN_WITHOUT_ADDRESS } from "../cluster/members/join_token.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
-import { prefixOf } from "../cluster/subnets/core/cidr.ts";
+import { prefixOf } from "../cluster/subnets/core/address_range.ts";
 import { lastingAddress, OwnAddress } from "../cluster/state/own_address.ts";
 import { isAutomatic } from "./addresses.ts";
 import { readMachineNetwork } from "./machine_network.ts";

@@ -6,7 +6,7 @@ import {
   type HostNamespace,
   type NetworkMode,
 } from "../../runtime/contract/container_options.ts";
-import { isPrivateAddress } from "../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../runtime/access/private_address.ts";
 import { invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 

@@ -11,7 +11,7 @@ import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { type ClosedPort, closingChains, type GuardedPort } from "./policy/closed_ports.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
-import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "../lib/private_address.ts";
+import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "../access/private_address.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { SleepGates } from "./sleep/mod.ts";
 import type { Wait } from "./sleep/switch_gates.ts";

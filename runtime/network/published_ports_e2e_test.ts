@@ -4,7 +4,7 @@ import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import type { GuardedPort } from "./policy/closed_ports.ts";
 import { LOOP_TABLE } from "./policy/rules.ts";
-import { SNAT_ADDRESS } from "../lib/private_address.ts";
+import { SNAT_ADDRESS } from "../access/private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
 import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
 

@@ -15,7 +15,7 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
 import { QUERY_LIMIT_BLOCKS } from "./egress/packet_rates.ts";
-import { METADATA_NETWORKS, SNAT_ADDRESS } from "../lib/private_address.ts";
+import { METADATA_NETWORKS, SNAT_ADDRESS } from "../access/private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import {

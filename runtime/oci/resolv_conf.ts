@@ -2,7 +2,7 @@ import { isIP, isIPv4 } from "node:net";
 import { HOST_GATEWAY, type NetworkMode } from "../engine.ts";
 import { readIfExists } from "../lib/files.ts";
 import { ipv4Number, networkBase } from "../lib/ipv4.ts";
-import { isPrivateAddress } from "../lib/private_address.ts";
+import { isPrivateAddress } from "../access/private_address.ts";
 import { includesPort, type NetworkRules, parseCidr } from "../contract/network_rules.ts";
 
 /** Maximum number of characters that are read from the host's resolv.conf. */

@@ -19,7 +19,7 @@ import {
   type RemoveOptions,
   type RestartOptions,
 } from "../engine.ts";
-import type { FileAccess, FilePart, FileUpload } from "../contract/file_access.ts";
+import type { FileAccess, FilePart, FileUpload } from "../container/files/container_root.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { LOG_OWNER_LABEL, parseLogOwner } from "../contract/logs.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { overlaps } from "../../agent/cluster/subnets/core/cidr.ts";
+import { overlaps } from "../../agent/cluster/subnets/core/address_range.ts";
 import { type Claim, Claims } from "../../agent/cluster/subnets/core/claims.ts";
 import { DEFAULT_POOL } from "../../agent/cluster/subnets/core/ranges.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";

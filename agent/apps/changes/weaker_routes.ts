@@ -6,7 +6,7 @@
 
 import type { HttpRoute, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isPrivateAddress } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { parseNetwork, trustedProxies } from "../../proxy/routing/forwarded.ts";
 import {
   appliesTo,

@@ -14,7 +14,7 @@ import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime
 import type { AgentConfig } from "../../config.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { type AddressSupply, addressSupply } from "./core/address_supply.ts";
-import { overlaps, prefixOf } from "./core/cidr.ts";
+import { overlaps, prefixOf } from "./core/address_range.ts";
 import { type Claim, describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
 import { type Clash, findClashes } from "./core/clashes.ts";
 import { DEFAULT_POOL } from "./core/ranges.ts";

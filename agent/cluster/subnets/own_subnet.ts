@@ -3,7 +3,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
-import { prefixOf } from "./core/cidr.ts";
+import { prefixOf } from "./core/address_range.ts";
 import {
   checkPool,
   type Claim,

@@ -1,7 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { proxySettingsOf } from "../../../runtime/lib/proxy_settings.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
-import { isPrivateAddress } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 
 /** Timeout of the request to each address of a domain, milliseconds. */

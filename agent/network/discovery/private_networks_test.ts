@@ -5,7 +5,7 @@ import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
-import { overlaps } from "../../cluster/subnets/core/cidr.ts";
+import { overlaps } from "../../cluster/subnets/core/address_range.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
 import { NameResolver } from "../../proxy/names/name_resolver.ts";
 import type { Workload } from "../../workloads/workload.ts";

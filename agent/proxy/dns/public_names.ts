@@ -6,7 +6,7 @@
 // @ts-types="@types/dns-packet"
 import { Buffer } from "node:buffer";
 import dnsPacket from "dns-packet";
-import { isPrivateAddress } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { type DnsQuery, recordsResponse, reversedAddress, unknownResponse } from "./message.ts";
 
 /** Domains that exist only in local networks (RFC 6762, RFC 8375), and the reverse zones of unique local and link-local IPv6 addresses. */

@@ -1,6 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
-import { isPrivateAddress, SNAT_ADDRESS } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress, SNAT_ADDRESS } from "../../../runtime/access/private_address.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";

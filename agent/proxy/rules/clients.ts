@@ -1,6 +1,6 @@
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
-import { isPrivateAddress } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } from "../routing/forwarded.ts";
 import type { ClusterAddresses, SiteSettings } from "../types.ts";
 

@@ -1,6 +1,6 @@
 import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPrivateAddress } from "../../../runtime/lib/private_address.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { affectsOnlyContainer } from "../../../runtime/oci/capabilities.ts";
 
 /** Fields of a spawn request that determine how a workload is separated from its node. */

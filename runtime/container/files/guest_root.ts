@@ -1,7 +1,7 @@
 import type { EngineContext } from "../context.ts";
 import type { ProcessSession } from "../../engine.ts";
 import { GUEST_TOOLS } from "../../vm/specs.ts";
-import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "../../contract/file_access.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./container_root.ts";
 import { PathError } from "../../trees/foreign_trees.ts";
 
 const TAR = `${GUEST_TOOLS}/gnutar`;

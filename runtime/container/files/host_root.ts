@@ -5,7 +5,7 @@ import { helperEnvironment, killChild } from "../../lib/command.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { syncFileSystem } from "../../lib/files.ts";
 import { memoryCgroupOf, requireSpace } from "./container_memory.ts";
-import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "../../contract/file_access.ts";
+import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./container_root.ts";
 import { type ForeignFile, openRoot, PathError } from "../../trees/foreign_trees.ts";
 import { holdPath } from "../../trees/held_paths.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../../volumes/set_id_guard.ts";

@@ -17,7 +17,7 @@ import { AbortScope } from "../../lib/async.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../../volumes/container_mounts.ts";
 import { openStoppedRoot } from "./stopped_root.ts";
-import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "../../contract/file_access.ts";
+import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./container_root.ts";
 import { PathError } from "../../trees/foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { requireResponse } from "../../trees/held_paths.ts";

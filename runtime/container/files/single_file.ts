@@ -9,12 +9,7 @@ import { pipeline } from "node:stream/promises";
 import { extract } from "tar-stream";
 import { AbortScope, untilAborted } from "../../lib/async.ts";
 import { isDiskFull, RuntimeError } from "../../lib/errors.ts";
-import {
-  type ContainerRoot,
-  type FilePart,
-  type FileUpload,
-  MAX_FILE_BYTES,
-} from "../../contract/file_access.ts";
+import { type ContainerRoot, type FilePart, type FileUpload, MAX_FILE_BYTES } from "./container_root.ts";
 
 /** Maximum number of symbolic links that a read follows at the end of a path. */
 const MAX_LINKS = 8;

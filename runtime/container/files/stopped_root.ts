@@ -1,7 +1,7 @@
 import { relative } from "node:path";
 import { helperEnvironment, killChild, runCommand } from "../../lib/command.ts";
 import { snapshotLayers, type SnapshotMount } from "../../oci/rootfs.ts";
-import type { ContainerRoot } from "../../contract/file_access.ts";
+import type { ContainerRoot } from "./container_root.ts";
 import { openRoot, PathError } from "../../trees/foreign_trees.ts";
 import { holdPath } from "../../trees/held_paths.ts";
 import { hostRoot, requireTar } from "./host_root.ts";

@@ -1,6 +1,6 @@
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import { NAT64_NETWORK, nat64Of } from "../ipv6/addresses.ts";
-import { PRIVATE_IPV4_NETWORKS } from "../../lib/private_address.ts";
+import { PRIVATE_IPV4_NETWORKS } from "../../access/private_address.ts";
 import { IS_ADMITTED } from "../tables.ts";
 
 /**

@@ -6,7 +6,7 @@
 import { isIPv4, isIPv6 } from "node:net";
 import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "../interface_names.ts";
-import { isPrivateAddress } from "../../lib/private_address.ts";
+import { isPrivateAddress } from "../../access/private_address.ts";
 import { STRANGER } from "./chains.ts";
 import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
 

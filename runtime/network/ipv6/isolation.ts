@@ -1,5 +1,5 @@
 import { isIPv6 } from "node:net";
-import { METADATA_NETWORKS, PRIVATE_IPV4_NETWORKS } from "../../lib/private_address.ts";
+import { METADATA_NETWORKS, PRIVATE_IPV4_NETWORKS } from "../../access/private_address.ts";
 import { IS_ADMITTED, OPEN_PORT_MARK } from "../tables.ts";
 import { IPV6_LINK_LOCAL, IPV6_NETWORK, NAT64_NETWORK, nat64Of } from "./addresses.ts";
 

@@ -2,7 +2,7 @@
 
 import { isIPv6 } from "node:net";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
-import { PRIVATE_IPV4_NETWORKS, PRIVATE_IPV6_NETWORKS } from "../../lib/private_address.ts";
+import { PRIVATE_IPV4_NETWORKS, PRIVATE_IPV6_NETWORKS } from "../../access/private_address.ts";
 import { type Chain, range, setOf } from "../tables.ts";
 
 /** A range of `count` host ports that only the node itself, its containers and private addresses may reach. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { ipv6Of } from "../../../runtime/network/ipv6/addresses.ts";
-import { SNAT_ADDRESS } from "../../../runtime/lib/private_address.ts";
+import { SNAT_ADDRESS } from "../../../runtime/access/private_address.ts";
 import { assertCutOff, assertReaches, serve } from "../../../runtime/network/testing.ts";
 import { TestHost } from "../../support/host.ts";
 import { TELL_CLIENT } from "../../support/images.ts";

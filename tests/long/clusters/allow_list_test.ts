@@ -6,7 +6,7 @@
  */
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { SNAT_ADDRESS } from "../../../runtime/lib/private_address.ts";
+import { SNAT_ADDRESS } from "../../../runtime/access/private_address.ts";
 import { ADDRESS, failWithLogs } from "../../e2e/site/machines.ts";
 import { isWhole, joinAddress, listOn, step } from "../../e2e/support/live_cluster.ts";
 import { TestHost } from "../../support/host.ts";

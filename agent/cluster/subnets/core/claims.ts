@@ -2,7 +2,7 @@ import type { Random } from "../../../../gossip/mod.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
-import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
+import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./address_range.ts";
 import { type MachineRoutes, POOLS } from "./ranges.ts";
 
 /**

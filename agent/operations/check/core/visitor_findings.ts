@@ -1,6 +1,6 @@
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { isPrivateAddress, SNAT_ADDRESS } from "../../../../runtime/lib/private_address.ts";
+import { isPrivateAddress, SNAT_ADDRESS } from "../../../../runtime/access/private_address.ts";
 import { isRoutable } from "../../../cluster/core/instances.ts";
 import { holderAmong } from "../../../network/ingress/core/election.ts";
 import { candidatesFor, COMMAND, subjectsOf } from "../../../network/ingress/core/published.ts";

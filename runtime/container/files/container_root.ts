@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { RuntimeError } from "../../lib/errors.ts";
 
 /**
  * Access to the files of containers. The files of a stopped container can only be read. Paths are absolute
