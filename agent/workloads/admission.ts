@@ -429,7 +429,7 @@ export function usageOf(allocations: Iterable<Allocation>): Usage {
 }
 
 function refuse(code: "exhausted" | "already-exists", reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot admit the workload: ${reason}`);
+  return new RuntimeError(code, { action: "admit the workload", reason });
 }
 
 function mebibytes(bytes: number): number {

@@ -144,7 +144,9 @@ export async function checkAdmission(
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
   const failure = runtimeCheck?.failure ?? conditionRefusal(context.options.conditions?.() ?? []);
-  if (failure !== undefined) throw new RuntimeError("precondition", `Cannot admit the workload: ${failure}`);
+  if (failure !== undefined) {
+    throw new RuntimeError("precondition", { action: "admit the workload", reason: failure });
+  }
   checkRunning(context);
   await ballast?.requireSpace("spawn the workload");
   if (runtime !== undefined && isVm({ runtime })) await engine.checkRuntime(runtime);

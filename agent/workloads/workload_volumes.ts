@@ -40,7 +40,10 @@ export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: r
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
     const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;
-    throw new RuntimeError("unavailable", `Cannot use volume "${name}": it is being moved to another node`);
+    throw new RuntimeError("unavailable", {
+      action: `use volume "${name}"`,
+      reason: "it is being moved to another node",
+    });
   }
 }
 

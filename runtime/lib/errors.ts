@@ -15,13 +15,35 @@ export type RuntimeErrorCode =
   | "canceled"
   | "failed";
 
-/** An operational error of the runtime. Its message reads `Cannot <action> "<x>": <reason>`. */
-export class RuntimeError extends Error implements Tagged {
+/** The parts of the message `Cannot <action>: <reason>`. Without an action, the reason is the whole message. */
+export interface ErrorParts {
+  /** What has failed, such as `move workload "web"`. */
+  readonly action?: string;
+  readonly reason: string;
+  /** The invalid field of a request, such as `health.retries`. */
+  readonly field?: string;
+  /** The value of that field, as the message quotes it. */
+  readonly value?: string;
+}
+
+/**
+ * An operational error, whose message reads `Cannot <action> "<x>": <reason>`. Give the message in parts if a
+ * caller needs one of them, for example to put the reason into its own sentence.
+ */
+export class RuntimeError extends Error implements ErrorParts, Tagged {
   override readonly name = "RuntimeError";
   declare readonly tag?: ErrorTag;
+  declare readonly action?: string;
+  declare readonly reason: string;
+  declare readonly field?: string;
+  declare readonly value?: string;
 
-  constructor(readonly code: RuntimeErrorCode, message: string, options?: ErrorOptions & Tagged) {
-    super(message, options);
+  constructor(readonly code: RuntimeErrorCode, text: ErrorParts | string, options?: ErrorOptions & Tagged) {
+    const { action, reason, field, value }: ErrorParts = typeof text === "string" ? { reason: text } : text;
+    super(action === undefined ? reason : `Cannot ${action}: ${reason}`, options);
+    this.reason = reason;
+    if (action !== undefined) this.action = action;
+    if (field !== undefined) Object.assign(this, { field, value });
     if (options?.tag !== undefined) this.tag = options.tag;
   }
 }
@@ -29,6 +51,15 @@ export class RuntimeError extends Error implements Tagged {
 /** Returns the message of an error, or the text of another thrown value. */
 export function reasonOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
+}
+
+/**
+ * Returns the reason of an error without the action that has failed. Returns the whole message if the error
+ * has no parts, or if `action` is given and another action has failed.
+ */
+export function bareReason(error: unknown, action?: string): string {
+  const isBare = error instanceof RuntimeError && (action === undefined || action === error.action);
+  return isBare ? error.reason : reasonOf(error);
 }
 
 /** Returns a thrown value as an Error. */
@@ -47,7 +78,7 @@ export function isDiskFull(error: unknown): boolean {
 
 /** Returns the error for an `action`, such as `deploy`, that needs space on a full disk. */
 export function diskFull(action: string): RuntimeError {
-  return new RuntimeError("exhausted", `Cannot ${action}: ${DISK_FULL}`);
+  return new RuntimeError("exhausted", { action, reason: DISK_FULL });
 }
 
 /**

@@ -294,7 +294,10 @@ export class ClusterMoves {
       headers: onBehalfOf(by),
     });
     if (request === undefined) {
-      throw new RuntimeError("not-found", `Cannot move workload "${id}": its configuration is unknown`);
+      throw new RuntimeError("not-found", {
+        action: `move workload "${id}"`,
+        reason: "its configuration is unknown",
+      });
     }
     return request;
   }

@@ -178,7 +178,10 @@ async function movedVolumes(
 }
 
 function groupChanged(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}; try again`);
+  return new RuntimeError("precondition", {
+    action: `move workload "${id}"`,
+    reason: `${reason}; try again`,
+  });
 }
 
 /**

@@ -156,8 +156,11 @@ export class Uniqueness {
       if (value !== baseUrl && !coversDomain(`*.${baseUrl}`, value)) continue;
       throw new RuntimeError(
         "already-exists",
-        `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads are served at ` +
-          `<name>.${baseUrl}; use a name instead, or change the setting cluster-base-url`,
+        {
+          action: "admit the workload",
+          reason: `the domain "${value}" belongs to the cluster, whose workloads are served at ` +
+            `<name>.${baseUrl}; use a name instead, or change the setting cluster-base-url`,
+        },
       );
     }
   }
@@ -299,7 +302,7 @@ function taken({ kind, value, sharesDomain }: Address, holder: string): RuntimeE
     : "";
   return new RuntimeError(
     "already-exists",
-    `Cannot admit the workload: the ${kind} "${value}" belongs to ${holder}${rule}`,
+    { action: "admit the workload", reason: `the ${kind} "${value}" belongs to ${holder}${rule}` },
   );
 }
 

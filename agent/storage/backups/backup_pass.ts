@@ -64,7 +64,10 @@ export async function backUpFiles(
   });
   const snapshot = snapshots.at(-1);
   if (snapshot === undefined || !(isComplete || isDraft)) {
-    throw new RuntimeError("failed", `Cannot back up volume "${volume}": some of its files cannot be read`);
+    throw new RuntimeError("failed", {
+      action: `back up volume "${volume}"`,
+      reason: "some of its files cannot be read",
+    });
   }
   return snapshot;
 }

@@ -116,10 +116,13 @@ export class BackupRuns {
       if (volume?.path !== undefined) return volume;
       if (volume?.mirror !== undefined) {
         const reason = volume.mirror.problem ?? "it is not mounted yet";
-        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${reason}${IF_MOVING}`);
+        throw new RuntimeError("unavailable", {
+          action: `back up volume "${name}"`,
+          reason: `${reason}${IF_MOVING}`,
+        });
       }
       const reason = volume === undefined ? `it is not on this node${IF_MOVING}` : "its data is missing";
-      throw new RuntimeError("not-found", `Cannot back up volume "${name}": ${reason}`);
+      throw new RuntimeError("not-found", { action: `back up volume "${name}"`, reason });
     });
   }
 

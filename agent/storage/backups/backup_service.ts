@@ -112,5 +112,5 @@ export function backupFields(volumeRecords: Pick<VolumeRecords, "get">): FieldRu
 }
 
 function refusal(code: "not-found" | "precondition", volume: string, reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot back up volume "${volume.slice(0, 128)}": ${reason}`);
+  return new RuntimeError(code, { action: `back up volume "${volume.slice(0, 128)}"`, reason });
 }

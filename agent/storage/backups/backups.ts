@@ -231,7 +231,7 @@ export class Backups implements AsyncDisposable {
       const name = names.find((each) => needed.includes(each));
       if (name === undefined) continue;
       const reason = "a restore or the removal of a node has interrupted the backup; repeat it afterwards";
-      canceled.abort(new RuntimeError("conflict", `Cannot back up volume "${name}": ${reason}`));
+      canceled.abort(new RuntimeError("conflict", { action: `back up volume "${name}"`, reason }));
     }
   }
 

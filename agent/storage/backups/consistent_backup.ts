@@ -131,7 +131,7 @@ export async function backUpConsistently(
     if (mountOf(volume, volumeRecords) === mounts[i]) continue;
     throw new RuntimeError(
       "precondition",
-      `Cannot back up volume "${volume.name}": its data was replaced meanwhile`,
+      { action: `back up volume "${volume.name}"`, reason: "its data was replaced meanwhile" },
     );
   }
   const backups = requests.map(({ volume }, i) => ({
@@ -368,7 +368,7 @@ class Capture {
       if (paused.includes(id)) continue;
       throw new RuntimeError(
         "precondition",
-        `Cannot back up volume "${name}": a workload has started using it during the backup`,
+        { action: `back up volume "${name}"`, reason: "a workload has started using it during the backup" },
       );
     }
   }

@@ -67,7 +67,7 @@ export class PauseTooLong extends RuntimeError {
       `reading the changes of a plain directory would pause the services for too long (the limit is ${
         MAX_PAUSE_MS / 1000
       } s)`;
-    super("precondition", `Cannot back up volume "${volume}": ${reason}; ${remedy}`, options);
+    super("precondition", { action: `back up volume "${volume}"`, reason: `${reason}; ${remedy}` }, options);
     this.isRepeated = isRepeated;
   }
 }

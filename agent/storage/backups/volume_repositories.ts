@@ -108,7 +108,7 @@ export class VolumeRepositories {
     const { id: volumeId, name } = volume;
     if (backupRecords.key(volumeId) === undefined) {
       if (this.#liveNodes().size < 2) {
-        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${NO_OTHER_NODE}`);
+        throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: NO_OTHER_NODE });
       }
       await backupRecords.createKey(volumeId);
     }
@@ -144,7 +144,7 @@ export class VolumeRepositories {
       nowMs: nowMs(),
     });
     if ("reason" in chosen) {
-      throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${chosen.reason}`);
+      throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: chosen.reason });
     }
     const names = new Map(core.nodes().map((node) => [node.id, node.name]));
     const places = chosen.used.map((id) => ({ volume: volumeId, nodeId: id, nodeName: names.get(id) ?? id }));

@@ -135,7 +135,7 @@ export class Reconciler {
     const banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
-      throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
+      throw new RuntimeError("unavailable", { action: `use volume "${name}"`, reason: problem });
     }
     this.leased.set(managed.id, name);
     await volumes.requireLease(name, signal);

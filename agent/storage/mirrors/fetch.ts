@@ -101,8 +101,12 @@ export class Fetch {
     if (missingBytes <= 0) return takenBytes;
     throw new NoSpaceError(
       "unavailable",
-      `Cannot use volume "${name}": its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
-        `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,
+      {
+        action: `use volume "${name}"`,
+        reason:
+          `its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
+          `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,
+      },
     );
   }
 

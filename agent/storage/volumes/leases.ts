@@ -137,7 +137,7 @@ export class Leases implements AsyncDisposable {
     if (isValid()) await this.#adjust(lease);
     if (!isValid() && !lasts(await this.#endMs([this.#deadline(lease, lease.endMs ?? 0)]))) {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
-      throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
+      throw new RuntimeError("unavailable", { action: `use volume "${volume.name}"`, reason });
     }
     // The watchdog, which kills workloads whose lease has expired, needs a deadline for each leased volume.
     // Only a renewal by a majority of the voters sets one. If there has been none, use a time in the past,

@@ -248,7 +248,10 @@ export class VolumeCopies implements AsyncDisposable {
       const volume = await store.get(name);
       await this.#askOnce(volume?.copy);
       if (this.reserved.has(name)) {
-        throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${this.reserved.get(name)}`);
+        throw new RuntimeError("unavailable", {
+          action: `use volume "${name}"`,
+          reason: this.reserved.get(name),
+        });
       }
       if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {
         await this.lock.run(name, () => this.#reclaim(name, takesBack), { signal });
@@ -436,7 +439,7 @@ export class VolumeCopies implements AsyncDisposable {
     const { store } = this.#options;
     const { registers } = this.cluster;
     const refuse = (reason: string) =>
-      new RuntimeError("unavailable", `Cannot use volume "${name}": ${reason}`);
+      new RuntimeError("unavailable", { action: `use volume "${name}"`, reason });
     let outdated = await this.#checkOutdated(name);
     const volume = await store.get(name);
     if (volume === undefined) throw refuse("this node does not have it");
@@ -503,7 +506,7 @@ export class VolumeCopies implements AsyncDisposable {
     if (isBehind) {
       throw new RuntimeError(
         "unavailable",
-        `Cannot use volume "${name}": this node has not synchronized with the cluster yet`,
+        { action: `use volume "${name}"`, reason: "this node has not synchronized with the cluster yet" },
       );
     }
     if (primaries.length > 0) return { volume, reason: `is on node "${primaries[0].nodeName}"` };
@@ -511,7 +514,9 @@ export class VolumeCopies implements AsyncDisposable {
       // The volume is on this disk, but this node has no cluster record of it. Ask other members before
       // registering it as new, because a node that has just joined may not have received the records yet.
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
-      if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
+      if (doubt !== undefined) {
+        throw new RuntimeError("unavailable", { action: `use volume "${name}"`, reason: doubt });
+      }
     }
     await this.#registerExisting(volume);
   }

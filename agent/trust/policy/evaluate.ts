@@ -246,7 +246,7 @@ export function checkRequest(evaluation: Evaluation, options: { policy: Policy; 
   if (refusing.length === 0) return;
   throw new RuntimeError(
     "denied",
-    `Cannot place "${options.what}": ${refusalText(options.policy, refusing)}`,
+    { action: `place "${options.what}"`, reason: refusalText(options.policy, refusing) },
   );
 }
 

@@ -74,7 +74,7 @@ class RequiredSignature implements SignatureRule {
     log.info("a policy rejected a workload", { policy, reason });
     throw new RuntimeError(
       result.isUnknown ? "unavailable" : "not-found",
-      `Cannot admit the workload: policy "${policy}" rejects it: ${RULE}: ${reason}`,
+      { action: "admit the workload", reason: `policy "${policy}" rejects it: ${RULE}: ${reason}` },
     );
   }
 }
