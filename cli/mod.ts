@@ -1,8 +1,19 @@
 /**
  * The command line of Hypercore: `main` parses the arguments, runs one command and returns its exit code.
- * commands/ has the commands by group, client/ their connection to an agent, compose/ the reader of Compose files.
- * Commands reach the operating system through `Io` (io.ts). bundle_main.ts starts the built program,
- * or a smaller one for `ps`, `inspect` and other short commands (small_programs.ts).
+ * bundle_main.ts starts the built program, or a smaller one for `ps`, `inspect` and other short commands
+ * (small_programs.ts). The subdirectories are floors, and each imports only from the floors below it:
+ *
+ * - commands/: the commands, by group.
+ * - current_project/: finds the Compose project of the working directory, and resolves names in it.
+ * - file_transfer/: packs and extracts the local files of `cp` and `checkout`.
+ * - compose/: the reader of Compose files.
+ * - client/: the connection to an agent, also over ssh.
+ * - options/: the flags that several commands share, settings files and contexts.
+ * - parse/: the parsers of values, for flags and Compose files.
+ * - output/: tables, progress, notes and JSON.
+ *
+ * Below them are the files about the process itself, such as io.ts, through which commands reach the operating
+ * system, and exit.ts with the exit codes.
  */
 
 import type { Command } from "@commander-js/extra-typings";

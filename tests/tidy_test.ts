@@ -105,8 +105,56 @@ const AGENT_ORDER: readonly string[] = [
  * subdirectory or a file, and "." stands for the files that are not listed.
  */
 const FLOORS: Record<string, readonly string[]> = {
+  "cli": [
+    ".",
+    "commands",
+    "current_project",
+    "file_transfer",
+    "compose",
+    "client",
+    "options",
+    "parse",
+    "output",
+    "small_programs.ts",
+    "process_arguments.ts",
+    "version.ts",
+    "input.ts",
+    "interrupt.ts",
+    "io.ts",
+    "detached.ts",
+    "port_owners.ts",
+    "exit.ts",
+  ],
+  "cli/commands": [
+    ".",
+    "monitoring",
+    "upgrade",
+    "node",
+    "install",
+    "agent",
+    "backup",
+    "workloads",
+    "migration",
+    "apps",
+    "volumes",
+    "images",
+    "policy",
+    "trust",
+    "webhook",
+    "secrets",
+    "settings",
+    "access",
+    "contexts",
+    "program.ts",
+    "help.ts",
+    "spellings.ts",
+  ],
   "cli/commands/apps": [
     ".",
+    "lifecycle",
+    "purge",
+    "docker.ts",
+    "docker_engine",
     "checkout",
     "steps",
     "journal",
@@ -120,6 +168,9 @@ const FLOORS: Record<string, readonly string[]> = {
     "deployment",
   ],
 };
+
+/** The one file that may import from a higher floor: it loads cli/commands/migration/ when a command needs it. */
+const MIGRATION_LOADER = "cli/commands/apps/docker.ts";
 
 /** Pattern of side effects that are forbidden in decision cores: sockets, clocks, randomness. */
 const IMPURE =
@@ -206,11 +257,10 @@ Deno.test("the mod.ts of a directory with floors names its subdirectories in the
 });
 
 Deno.test("up loads the migration in one place, and only when it is needed", () => {
-  const isMigration = (path: string) => path.startsWith("cli/commands/migration/");
   const loaders = code.filter(({ path, text }) =>
     path.startsWith("cli/commands/apps/") && imports(path, text).some(isMigration)
   );
-  assert.deepEqual(loaders.map(({ path }) => path), ["cli/commands/apps/docker.ts"]);
+  assert.deepEqual(loaders.map(({ path }) => path), [MIGRATION_LOADER]);
   const withoutDynamicImports = new Map(
     code.map(({ path, text }) => [path, text.replaceAll("import(", "(")]),
   );
@@ -218,8 +268,8 @@ Deno.test("up loads the migration in one place, and only when it is needed", () 
   for (const path of loaded) {
     for (const target of imports(path, withoutDynamicImports.get(path) ?? "")) loaded.add(target);
   }
-  assert.ok(loaded.has("cli/commands/apps/docker.ts"));
-  assert.deepEqual([...loaded].filter(isMigration), []);
+  assert.ok(loaded.has(MIGRATION_LOADER));
+  assert.deepEqual([...loaded].filter((path) => isMigration(path) || path.includes("/docker_engine/")), []);
 });
 
 Deno.test("a small program can load neither the agent nor the code that deploys a project", () => {
@@ -234,10 +284,7 @@ Deno.test("a small program can load neither the agent nor the code that deploys 
     assert.ok(loaded.has(`cli/commands/workloads/${name}.ts`));
   }
   const unwanted = /^(agent\/agent\.ts|cli\/compose\/(mod\.ts|service\/)|cli\/commands\/(mod\.ts|apps\/))/;
-  // `exec` reads the stored consent, to check that the project's name is the user's own.
-  assert.deepEqual([...loaded].filter((path) => unwanted.test(path)), [
-    "cli/current_project/stored_consent.ts",
-  ]);
+  assert.deepEqual([...loaded].filter((path) => unwanted.test(path)), []);
 });
 
 Deno.test("each subsystem has a mod.ts that says what it is for, and names its features", () => {
@@ -302,21 +349,21 @@ Deno.test("commands read the files of a project only through openPath", () => {
     /(?<!import \{ ((exists|l?stat|statfs|readdir)Sync,? )+\} from )"node:fs\b/,
   ];
   const readers = code.filter(({ path, text }) =>
-    /^cli\/(compose\/|commands\/(apps\/|migration\/|project\.ts))/.test(path) &&
+    /^cli\/(compose|current_project|commands\/(apps|migration))\//.test(path) &&
     ways.some((way) => way.test(withoutComments(text)))
   );
   assert.deepEqual(readers.map(({ path }) => path).sort(), [
     // These read the user's own state, the data directory, or files of the system and of Docker.
-    "cli/current_project/stored_consent.ts",
     "cli/commands/apps/consent/user_home.ts",
     "cli/commands/apps/consent/writers.ts",
     "cli/commands/apps/deployment/notes.ts",
-    "cli/commands/apps/deployment/root.ts",
-    "cli/commands/apps/journal/files.ts",
     "cli/commands/apps/docker_engine/engine.ts",
     "cli/commands/apps/docker_engine/shares.ts",
+    "cli/commands/apps/journal/files.ts",
     "cli/commands/migration/from_docker/left_mounts.ts",
     "cli/commands/migration/from_docker/survey.ts",
+    "cli/current_project/stored_consent.ts",
+    "cli/current_project/sudo_user.ts",
   ]);
 });
 
@@ -482,6 +529,7 @@ function isUpward(path: string, target: string): boolean {
 
 /** Reports whether an import inside a directory of {@linkcode FLOORS} leads to a higher floor. */
 function isUpwardIn(directory: string, path: string, target: string): boolean {
+  if (path === MIGRATION_LOADER && isMigration(target)) return false;
   const floors = FLOORS[directory];
   const [from, to] = [path, target].map((each) => {
     if (!each.startsWith(`${directory}/`)) return undefined;
@@ -491,6 +539,10 @@ function isUpwardIn(directory: string, path: string, target: string): boolean {
     return at;
   });
   return from !== undefined && to !== undefined && to < from;
+}
+
+function isMigration(path: string): boolean {
+  return path.startsWith("cli/commands/migration/");
 }
 
 /** Returns the first import cycle that a depth-first search finds; undefined without a cycle. */

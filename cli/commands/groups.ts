@@ -20,9 +20,10 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   },
   { names: ["backup"], load: async () => (await import("./backup/mod.ts")).addBackupCommands },
   {
-    names: ["check", "dashboard", "gossip", "move"],
-    load: async () => (await import("./node/mod.ts")).addClusterCommands,
+    names: ["check", "dashboard"],
+    load: async () => (await import("./monitoring/mod.ts")).addMonitoringCommands,
   },
+  { names: ["gossip", "move"], load: async () => (await import("./node/mod.ts")).addClusterCommands },
   { names: ["image"], load: async () => (await import("./images/mod.ts")).addImageCommands },
   { names: ["policy"], load: async () => (await import("./policy/mod.ts")).addPolicyCommands },
   {

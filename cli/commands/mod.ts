@@ -2,14 +2,36 @@
  * The tree of all commands. Each subdirectory is a command group: its mod.ts declares names, arguments and
  * flags, and its other files implement the commands. An invocation loads the declarations of its
  * group (groups.ts) or of all groups, so these import little, and each action imports its code only when it runs.
- * Shell completion is generated from
- * the tree (completion.ts), and calls `hypercore names` (names.ts).
+ * Shell completion is generated from the tree (completion.ts), and calls `hypercore names` (names.ts).
+ *
+ * The groups are floors, and each imports only from the floors below it. The one exception is apps/docker.ts,
+ * which loads the migration when it is needed.
+ *
+ * - monitoring/: `check`, `dashboard` and `events`.
+ * - upgrade/: `upgrade`.
+ * - node/: `node`, `move` and `gossip`.
+ * - install/: `install` and `uninstall`.
+ * - agent/: `agent`, which runs a node.
+ * - backup/: `backup`, also offsite.
+ * - workloads/: `spawn`, `run`, `ps`, `logs`, `exec`, `cp` and the other commands for single workloads.
+ * - migration/: `up --from-docker` and `down --to-docker`.
+ * - apps/: `up`, `down` and the other commands for applications.
+ * - volumes/: `volume`.
+ * - images/: `image`.
+ * - policy/: `policy`.
+ * - trust/: `proof`, `usage`, `beacon`, and the identities of nodes.
+ * - webhook/: `webhook`.
+ * - secrets/: `secret`, `login` and `logout`.
+ * - settings/: `settings`.
+ * - access/: `token`, `audit` and `certificates`.
+ * - contexts/: `context`.
  */
 
 import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";
 import { addAgentCommand } from "./agent/mod.ts";
 import { addAppCommands } from "./apps/mod.ts";
+import { addMonitoringCommands } from "./monitoring/mod.ts";
 import { addClusterCommands } from "./node/mod.ts";
 import { addContextCommands } from "./contexts/mod.ts";
 import { addImageCommands } from "./images/mod.ts";
@@ -59,6 +81,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
   addSettingsCommands(program, io, finish);
   addWebhookCommands(program, io, finish);
   addSecretCommands(program, io, finish);
+  addMonitoringCommands(program, io, finish);
   addClusterCommands(program, io, finish);
   addContextCommands(program, io, finish);
   addInstallCommands(program, io, finish);

@@ -6,7 +6,7 @@ export const SIMPLE_GROUPS: readonly CommandGroup[] = [
     names: ["attach", "cp", "extend", "inspect", "port-forward", "stats"],
     load: async () => (await import("./workloads/running.ts")).addRunningWorkloadCommands,
   },
-  { names: ["events"], load: async () => (await import("./node/listing.ts")).addEvents },
+  { names: ["events"], load: async () => (await import("./monitoring/declare_events.ts")).addEvents },
   {
     names: ["node list", "node ls"],
     load: async () => (await import("./node/listing.ts")).addNodeListing,

@@ -1,20 +1,6 @@
-import {
-  HistoryService,
-  type Incident,
-  type ListIncidentsResponse,
-} from "../../proto/gen/hypercore/v1/history_pb.ts";
+import type { Incident, ListIncidentsResponse } from "../../proto/gen/hypercore/v1/history_pb.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import type { Api } from "../client/mod.ts";
 import { formatAge, formatLines, formatTime } from "./mod.ts";
-
-/** Returns the latest incidents of an application, service or workload. */
-export async function readIncidents(
-  api: Api,
-  request: { name: string; limit: number },
-): Promise<ListIncidentsResponse> {
-  return await api.client(HistoryService).listIncidents(request)
-    .catch(api.failure(`Cannot read the incidents of "${request.name}"`));
-}
 
 /**
  * Formats incidents as paragraphs. The latest and ongoing incidents come last, where they are most visible in

@@ -89,3 +89,8 @@ export function formatAge(ms: number): string {
   if (seconds < 86_400) return `${Math.floor(seconds / 3600)}h`;
   return `${Math.floor(seconds / 86_400)}d`;
 }
+
+/** Formats a URL for a table, and marks a private one. */
+export function urlText({ url, isUrlPrivate }: { url: string; isUrlPrivate?: boolean }): string {
+  return isUrlPrivate ? `${url} (private)` : url;
+}

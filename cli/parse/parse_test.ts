@@ -4,8 +4,8 @@ import { publishedText } from "../../agent/spec/ports.ts";
 import { PublishedPortSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { parseBackupPolicy } from "./backup.ts";
+import { parseSecurityOpt, parseUlimit } from "./container_options.ts";
 import { parsePointInTime } from "./duration.ts";
-import { parseSecurityOpt, parseUlimit } from "../options/spawn.ts";
 import { isHostName } from "../../runtime/lib/hosts.ts";
 import { parseAdvertiseAddress, parseHostPort } from "./host_port.ts";
 import {

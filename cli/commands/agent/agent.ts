@@ -14,11 +14,10 @@ import { joinTokenIn } from "../../options/join_token.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
-import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import { checkedProxy, proxyName } from "./http_proxy.ts";
 import { unitCommand } from "../../../runtime/lib/wording/unit_command.ts";
 import { agentConfig } from "./config.ts";
-import { type AgentOptions, WARNING } from "./options.ts";
+import { type AgentOptions, SHUTDOWN_TIMEOUT_SECONDS, WARNING } from "./options.ts";
 import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
 
 /**

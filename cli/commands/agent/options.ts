@@ -36,6 +36,12 @@ import { floatingAddressOption, ingressCommandOption } from "./ingress_options.t
 export const DEFAULT_CLUSTER_BIND = ":7946";
 /** Prefix of a systemd status line that is a warning rather than a failure. */
 export const WARNING = "warning: ";
+
+/**
+ * Time allowed for all workloads to stop at shutdown, in seconds. After that, systemd forces the shutdown.
+ */
+export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
+
 export const DEFAULT_STATE_DIR = "/run/hypercore";
 /**
  * Directories in which the CNI plugins are installed by Debian and Ubuntu, by the CNI project's releases, and

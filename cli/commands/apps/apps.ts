@@ -8,14 +8,14 @@ import { homeDirectoryText } from "../../../agent/spec/home/home_text.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { groupSimilar, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { readStatusSummary } from "../../client/answers.ts";
+import { readIncidents } from "../../client/incidents.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
+import { formatAge, formatLines, formatTable, formatTime, urlText } from "../../output/mod.ts";
 import { statusSummaryText } from "../../output/findings.ts";
-import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
-import { urlText } from "../workloads/list.ts";
+import { incidentJson, incidentsText } from "../../output/incidents.ts";
 import { changesJson } from "./rollout/rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
 

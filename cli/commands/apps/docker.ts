@@ -1,16 +1,21 @@
 /**
  * The only file in apps/ that loads ../migration/. A command needs that code in three cases: the user passes
- * `--from-docker`, Docker is installed and may run the same project, or the journal of an interrupted
- * migration must be resolved.
+ * `--from-docker` or `--to-docker`, Docker is installed and may run the same project, or the journal of an
+ * interrupted migration must be resolved.
  */
 
 import type { Io } from "../../io.ts";
 import { hasDockerCommand } from "./deployment/docker_command.ts";
 import type { MigrationRecovery } from "./journal/cleanup_process.ts";
 
-/** Imports the module that migrates projects from and to Docker. It is loaded only when needed. */
+/** Imports the module that migrates projects from Docker. It is loaded only when needed. */
 export function loadMigration() {
   return import("../migration/mod.ts");
+}
+
+/** Loads the code of `down --to-docker`. */
+export async function loadToDocker() {
+  return (await import("../migration/to_docker/mod.ts")).toDocker;
 }
 
 /**

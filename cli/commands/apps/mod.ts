@@ -3,6 +3,9 @@
  * implement them. Start with up.ts, which shows the steps of `up` and `deploy`. The subdirectories are
  * layers, and each imports only from the layers below it:
  *
+ * - lifecycle/: `stop`, `start`, `restart`, `kill`, `down` and `remove`.
+ * - purge/: `remove --purge`, which deletes an application with its data and backups.
+ * - docker_engine/: calls Docker, and blocks projects in it. A plain `up` does not load it.
  * - checkout/: the command `checkout`, which makes this node the home node of a project.
  * - steps/: the steps of `up`.
  * - journal/: rolls back a deployment that has stopped services, even if its command is killed.

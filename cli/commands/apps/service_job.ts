@@ -8,6 +8,7 @@ import {
 import { ApplicationSchema, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
@@ -21,7 +22,6 @@ import { buildsOf, readProject, selectServices } from "./project/read_project.ts
 import type { DeployOptions, Mounting } from "./deployment/deployment.ts";
 import { checkChoices } from "./mounts/kept.ts";
 import { loadChecksIfDockerIsInstalled } from "./docker.ts";
-import { isRootOnNode } from "./deployment/root.ts";
 import { rejectVolumesLeftInDocker } from "./mounts/left_in_docker.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { mountExternalShares } from "./project/external_shares.ts";

@@ -1,5 +1,5 @@
 /**
- * `hypercore backup` and its subcommands. The code that runs them is in apps/backups.ts and offsite/.
+ * `hypercore backup` and its subcommands. The code that runs them is in backups.ts and offsite/.
  * `backup NAME` is short for `backup create NAME`; ambiguity.ts rejects it if NAME is also a subcommand.
  */
 

@@ -4,6 +4,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { unitCommand } from "../../../runtime/lib/wording/unit_command.ts";
+import { SHUTDOWN_TIMEOUT_SECONDS } from "../agent/options.ts";
 
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";
@@ -16,11 +17,6 @@ export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
  * volume is mounted.
  */
 export const DIRECTORIES_SERVICE = "hypercore-folders.service";
-
-/**
- * Time allowed for all workloads to stop at shutdown, in seconds. After that, systemd forces the shutdown.
- */
-export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
 
 /**
  * Environment variable with which `hypercore upgrade` tells the package's scripts not to restart the agent,

@@ -1,7 +1,7 @@
 /**
  * `install` and `uninstall`, which manage the agent as a systemd service on this machine.
  * layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
- * machine.ts inspects the machine and executes the steps. packages.ts gets what is missing, proxy.ts passes a proxy on to the agent, and vm.ts is `install --vm`.
+ * machine.ts inspects the machine and executes the steps. packages.ts gets what is missing, and vm.ts is `install --vm`.
  * client.ts installs only the client, for an ordinary user.
  */
 

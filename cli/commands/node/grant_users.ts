@@ -3,12 +3,12 @@
 import { GrantService, type GrantUsers } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import { CommandError, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTable } from "../../output/mod.ts";
-import { isRootOnNode } from "../apps/deployment/root.ts";
 
 interface Command {
   options: ClientOptions & { yes?: true };

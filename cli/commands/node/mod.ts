@@ -1,11 +1,10 @@
 /**
  * The commands for the cluster and its nodes: members, joins (over ssh: node_add.ts), gossip keys, events and queries,
- * moving workloads away from a node (drain.ts), the loss of nodes (check.ts, node_lost.ts),
- * and `dashboard`, which serves the dashboard of a remote agent on this machine.
+ * moving workloads away from a node (drain.ts), and the loss of nodes (node_lost.ts).
  */
 
 import { Argument, type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
-import { type Finish, UsageError } from "../../exit.ts";
+import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   addLocalOptions,
@@ -21,7 +20,7 @@ import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { addAttestCommand, addIdentityCommands } from "../trust/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { addEvents, addListCommand, addNodeListing } from "./listing.ts";
+import { addListCommand, addNodeListing } from "./listing.ts";
 
 /** Maximum value of `--timeout` in `hypercore gossip query`, in milliseconds. */
 const MAX_QUERY_MS = 600_000;
@@ -34,7 +33,6 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
   addProbeCommands(gossip, io, finish);
   addMessageCommands(gossip, io, finish);
   addKeyCommands(gossip, io, finish);
-  addOverviewCommands(program, io, finish);
   addMoveCommand(program, io, finish);
 
   const node = addNodeListing(program, io, finish);
@@ -101,39 +99,6 @@ function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
       const { drain } = await import("./drain.ts");
       finish(await drain(node, options, io));
     });
-}
-
-function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
-  clientCommand(program, "check").description(
-    "show whether everything is running and backed up, and what needs attention",
-  )
-    .argument("[app]", "only this application, or the workload with this name")
-    .option("--all", "also show notes and forecasts that need no action")
-    .addOption(onlyFlag(new Option("--safe-to-reboot", "wait until any one node can reboot without harm")))
-    .addOption(onlyFlag(parsed(
-      "--timeout <duration>",
-      "how long --safe-to-reboot waits (default: 30m)",
-      (text) => parseDuration(text, { minMs: 0, maxMs: 7 * 86_400_000 }),
-    )))
-    .addOption(jsonOption())
-    .action(async (app, options) => {
-      if (options.safeToReboot) {
-        if (app !== undefined) {
-          throw new UsageError("--safe-to-reboot checks the whole cluster, so leave out the name");
-        }
-        const { waitUntilSafeToReboot } = await import("../monitoring/safe_to_reboot.ts");
-        return finish(await waitUntilSafeToReboot(options, io));
-      }
-      if (options.timeout !== undefined) throw new UsageError("--timeout needs --safe-to-reboot");
-      const { check } = await import("../monitoring/check.ts");
-      finish(await check(app, options, io));
-    });
-  clientCommand(program, "dashboard").description("print a one-time login link for the dashboard")
-    .action(async (options) => {
-      const { dashboard } = await import("../monitoring/dashboard.ts");
-      finish(await dashboard(options, io));
-    });
-  addEvents(program, io, finish);
 }
 
 function addMoveCommand(program: Command, io: Io, finish: Finish): void {

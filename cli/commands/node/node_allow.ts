@@ -9,6 +9,7 @@ import {
 } from "../../../agent/node/allowances.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
@@ -16,7 +17,6 @@ import { formatLines, formatTable, printable } from "../../output/mod.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { changeClusterGrants, type GrantChange } from "../apps/consent/cluster_grants.ts";
-import { isRootOnNode } from "../apps/deployment/root.ts";
 import { confirmStop, stopUsers } from "./grant_users.ts";
 
 type AllowOptions = ClientOptions & { isAllowed: boolean; yes?: true };

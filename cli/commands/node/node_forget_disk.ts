@@ -2,12 +2,12 @@ import { resolve } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { SourceDisks } from "../../../agent/node/root_access.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { printable } from "../../output/mod.ts";
-import { isRootOnNode } from "../apps/deployment/root.ts";
 
 /**
  * Runs `hypercore node forget-disk PATH`, with which root declares that the files at a path are no longer on

@@ -1,6 +1,5 @@
 /**
  * `hypercore policy`: checks policy files, shows the policy of an agent, and explains placements.
- * policy_file.ts reads the value of `--policy`, also for `spawn` and `run`.
  * docs/reference/policy.md describes the format.
  */
 

@@ -1,7 +1,7 @@
 /**
  * `hypercore volume`: lists, inspects and removes the volumes of all nodes, backs them up and restores them,
- * and exports and imports them as tar archives. Backups of a whole application are in apps/, and backups of
- * the cluster in offsite/.
+ * and exports and imports them as tar archives. Backups of a whole application or of the cluster are in
+ * ../backup/.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";

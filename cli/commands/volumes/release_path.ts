@@ -4,12 +4,12 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { managedMounts } from "../../../runtime/volumes/mount_table.ts";
 import { connectApi } from "../../client/mod.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import { enteredDirectory } from "../../compose/managed_directories.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import { isRootOnNode } from "../apps/deployment/root.ts";
 
 /**
  * Releases the leftover mount of a managed directory whose volume will never be mounted here again, because

@@ -14,6 +14,7 @@ import { apiError, connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
 import { enteredDirectory } from "../../compose/managed_directories.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { lastPart, local, LocalError, localTarget, withExtracted } from "../../file_transfer/local_target.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -23,16 +24,7 @@ import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
 import { awayDirectory } from "../../current_project/away_directory.ts";
 import { resolveNames } from "../../current_project/mod.ts";
 import { findManagedPath } from "../volumes/paths.ts";
-import {
-  type Copy,
-  type CopyOptions,
-  lastPart,
-  local,
-  LocalError,
-  localTarget,
-  messages,
-  withExtracted,
-} from "./cp.ts";
+import { type Copy, type CopyOptions, messages } from "./cp.ts";
 
 /** Suffix that marks each file type in a listing, as with `ls -F`. */
 const MARKS: Readonly<Record<string, string>> = { dir: "/", symlink: "@", fifo: "|" };

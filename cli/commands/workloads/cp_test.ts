@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ConnectError } from "@connectrpc/connect";
+import { makeWritable } from "../../file_transfer/local_target.ts";
 import { against } from "../../testing/against.ts";
-import { makeWritable } from "./cp.ts";
 
 Deno.test("cp writes to the target of a link, and replaces no device", async () => {
   const dir = await Deno.makeTempDir();

@@ -1,13 +1,14 @@
 import { type InspectResponse, WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { readIncidents } from "../../client/incidents.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
+import { incidentJson, incidentsText } from "../../output/incidents.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
-import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
-import { portsText, restartsText, statusText, urlText } from "./list.ts";
+import { formatAge, formatAttributes, printable, urlText } from "../../output/mod.ts";
+import { portsText, restartsText, statusText } from "./list.ts";
 import { resolveName } from "../../current_project/mod.ts";
 
 /** Maximum length of a value that `hypercore inspect` prints without `--json`. */

@@ -8,7 +8,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { composeJson, composeState } from "../../output/compose_json.ts";
 import { type ScheduleJson, type WorkloadJson, workloadsJson } from "../../output/json.ts";
-import { formatAge, formatLines, formatTable, printable, terminalWidth } from "../../output/mod.ts";
+import { formatAge, formatLines, formatTable, printable, terminalWidth, urlText } from "../../output/mod.ts";
 import { outlineOfFiles, resolveNames } from "../../current_project/mod.ts";
 
 interface ListOptions extends ClientOptions {
@@ -144,11 +144,6 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
     const isAmbiguous = imageDigest !== "" && versions.get(image)!.size > 1;
     return isAmbiguous ? `${image}@${imageDigest.slice("sha256:".length).slice(0, 12)}` : image;
   });
-}
-
-/** Formats a URL for a table, and marks a private one. */
-export function urlText({ url, isUrlPrivate }: { url: string; isUrlPrivate?: boolean }): string {
-  return isUrlPrivate ? `${url} (private)` : url;
 }
 
 /** Formats the ports in the syntax of `--ports` and `--publish`. Consecutive ports are shown as ranges. */

@@ -1,6 +1,6 @@
 /**
  * The commands for single workloads, one file each. `list`, `logs` and `stats` also accept applications.
- * spawn_options.ts declares the flags of `spawn` and `run`.
+ * cli/options/spawn.ts declares the flags of `spawn` and `run`.
  * session.ts connects the terminal for `run`, `exec` and `attach`.
  */
 

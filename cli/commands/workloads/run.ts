@@ -3,16 +3,18 @@ import { create } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService, JobSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { apiError, CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
+import { isRootOnNode } from "../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { readPolicy } from "../../options/policy_file.ts";
+import { securityRequest } from "../../parse/container_options.ts";
 import { attachCall } from "./attach.ts";
 import { readEnvironment } from "./environment.ts";
 import { failureCode } from "./exec.ts";
 import { detachKeysOf, runSession, type SessionEnd, streamsOf } from "./session.ts";
 import { imageArgument, startWorkload } from "./spawn.ts";
-import { type RunOptions, securityRequest, spawnRequest } from "../../options/spawn.ts";
+import { type RunOptions, spawnRequest } from "../../options/spawn.ts";
 import { composeInput, findProject, type Lookup } from "../../current_project/mod.ts";
 
 /** Runs `hypercore run SERVICE|IMAGE [ARG…]`. Exits with the exit code of the container's process. */
@@ -29,7 +31,7 @@ export async function run(
     ? { stdin: options.stdin ?? service !== undefined, tty: options.tty === true }
     : streamsOf({ ...options, isService: service !== undefined }, io);
   const detachKeys = detachKeysOf(options.detachKeys);
-  const volume = await resolvedVolumes(options, io);
+  const volume = resolvedVolumes(options, io);
   const request = {
     ...spawnRequest(args, { ...options, volume, imageRef: imageArgument(image), restart: "no" }, {}),
     env: await readEnvironment(options, io),
@@ -94,11 +96,9 @@ export async function run(
  * Returns the values of `--volume`. For root on a node, relative paths are resolved against the working
  * directory.
  */
-async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Promise<RunOptions["volume"]> {
+function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): RunOptions["volume"] {
   const isRelative = ({ source }: { source: string }) => source.startsWith(".");
-  if (!options.volume?.some(isRelative)) return options.volume;
-  const { isRootOnNode } = await import("../apps/deployment/root.ts");
-  if (!isRootOnNode({ options, io })) return options.volume;
+  if (!options.volume?.some(isRelative) || !isRootOnNode({ options, io })) return options.volume;
   return options.volume.map((each) =>
     isRelative(each) ? { ...each, source: resolve(io.cwd(), each.source) } : each
   );

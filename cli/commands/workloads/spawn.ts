@@ -14,12 +14,13 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
+import { securityRequest } from "../../parse/container_options.ts";
 import { parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../../options/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
 import { withChangeConsent } from "../apps/rollout/change_consent.ts";
 import { type HacFile, hacWarnings, parseHac } from "../../parse/hac.ts";
-import { securityRequest, type SpawnMessage, type SpawnOptions, spawnRequest } from "../../options/spawn.ts";
+import { type SpawnMessage, type SpawnOptions, spawnRequest } from "../../options/spawn.ts";
 
 /** Default file for the workload description, read if neither `--hac` nor an image is given. */
 const DEFAULT_HAC = "hac.toml";

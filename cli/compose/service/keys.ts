@@ -4,9 +4,9 @@ import type { LineError } from "../../../runtime/lib/text_files/decode.ts";
 import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { parseSecurityOpt, parseUlimit, securityRequest } from "../../options/spawn.ts";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
+import { parseSecurityOpt, parseUlimit, securityRequest } from "../../parse/container_options.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import {
   parseBytes,

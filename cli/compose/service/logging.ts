@@ -1,5 +1,5 @@
 import { MAX_LOG_LIMIT_BYTES, MIN_LOG_PART_BYTES } from "../../../agent/spec/container_options.ts";
-import { logLimits } from "../../options/spawn.ts";
+import { logLimits } from "../../parse/container_options.ts";
 import { entriesOf, entryOf, invalid, textOf, type Value } from "../value.ts";
 import type { ServiceDraft } from "./service_draft.ts";
 

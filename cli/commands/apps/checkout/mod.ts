@@ -11,6 +11,7 @@ import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hyper
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../../client/mod.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { nameOfDirectory } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { exitCode } from "../../../exit.ts";
@@ -23,7 +24,6 @@ import { grantConsent } from "../consent/mod.ts";
 import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
 import { requireClosedDirectory } from "../mounts/home.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import {
   lackingPaths,
   type NewHomeNode,

@@ -10,11 +10,11 @@ import { type Api, apiError } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { openPath, resolvePath } from "../../../../runtime/trees/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
+import { lastPart, merge, withExtracted } from "../../../file_transfer/local_target.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
-import { lastPart, merge, withExtracted } from "../../workloads/cp.ts";
 
 /** Subdirectory of a checkout that holds the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";

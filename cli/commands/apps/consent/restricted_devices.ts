@@ -1,9 +1,9 @@
 import { statSync } from "node:fs";
 import { hasPlacement } from "../../../../agent/spec/directories.ts";
 import { hasHostUsers } from "../../../../agent/spec/host/host_privileges.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 
 /**
  * Disables the user namespace of each service that uses a device which only root can open on this node. The

@@ -6,10 +6,10 @@
 import { dirname } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { ResolvedPath } from "../../../../runtime/trees/resolved_paths.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import type { ComposeApplication, ExternalAccess } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
 import {

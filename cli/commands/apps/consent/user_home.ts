@@ -9,6 +9,7 @@ import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../../client/mod.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import { readOutline } from "../../../compose/outline.ts";
 import { realPath } from "../../../compose/external_access.ts";
@@ -18,7 +19,6 @@ import { printable } from "../../../output/mod.ts";
 import { homesOfAccounts } from "../../../current_project/sudo_user.ts";
 import { type ProjectKey, readConsent, statePath } from "../../../current_project/stored_consent.ts";
 import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 
 /**
  * Matches the conventional home directories. Needed because after `checkout`, the node may have no account

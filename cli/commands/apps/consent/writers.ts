@@ -15,6 +15,7 @@ import {
   writersOf,
 } from "../../../../runtime/access/write_history.ts";
 import type { Api } from "../../../client/mod.ts";
+import { isOnNode } from "../../../client/on_node.ts";
 import { managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import type { ResolvedPath } from "../../../../runtime/trees/resolved_paths.ts";
@@ -23,7 +24,6 @@ import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
-import { isOnNode } from "../deployment/root.ts";
 import { homeOfSudoUser } from "../../../current_project/sudo_user.ts";
 import { stateDirectory } from "../../../current_project/stored_consent.ts";
 

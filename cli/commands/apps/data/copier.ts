@@ -8,6 +8,7 @@ import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { apiError } from "../../../client/mod.ts";
 import { openPath } from "../../../../runtime/trees/resolved_paths.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
@@ -15,7 +16,6 @@ import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import { hasTag } from "../../../../runtime/lib/error_tags.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import { copiesOf, minCopiesOf, protectionOf } from "../deployment/protection.ts";
 import type { RequiredSpace } from "./required_space.ts";
 

@@ -11,11 +11,11 @@ import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { findApplication } from "../../../client/names.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { DockerBlock, Journal } from "../deployment/changes.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
 import {
   blockNetwork,

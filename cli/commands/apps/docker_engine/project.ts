@@ -98,3 +98,7 @@ export function labelOf(
 ): string | undefined {
   return ("Config" in object ? object.Config.Labels : object.Labels)?.[`com.docker.compose.${key}`];
 }
+
+export function isAnonymous({ Name }: DockerVolume): boolean {
+  return /^[0-9a-f]{64}$/.test(Name);
+}

@@ -98,7 +98,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
         throw new UsageError("--with: it needs --to-docker");
       }
       const run = options.toDocker
-        ? (await import("../../migration/to_docker/mod.ts")).toDocker
+        ? await (await import("../docker.ts")).loadToDocker()
         : options.rmi
         ? (await import("./down_images.ts")).downWithImages
         : (await import("./stop.ts")).down;

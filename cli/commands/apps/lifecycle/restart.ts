@@ -1,10 +1,10 @@
 import { MAX_BOOT_MS } from "../../../../agent/spec/limits.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { showProgress } from "../../../client/operations.ts";
 import type { Io } from "../../../io.ts";
 import type { ConsentOptions } from "../../../options/mod.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import { stopTimeoutMs } from "./stop.ts";
 import { findTargets, perform, type Selection, type TargetOptions, type Targets } from "./targets.ts";
 

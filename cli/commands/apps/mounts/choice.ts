@@ -2,10 +2,10 @@
  * Chooses how a deployment provides the project's files: as bind mounts on a node (in place), or as copies.
  */
 
+import { isOnNode, isRootOnNode } from "../../../client/on_node.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { DeployOptions, Mounting } from "../deployment/deployment.ts";
-import { isOnNode, isRootOnNode } from "../deployment/root.ts";
 
 /**
  * Decides whether a deployment or job mounts the project's paths in place. Also returns the options, with a

@@ -2,11 +2,11 @@
 
 import { statfsSync } from "node:fs";
 import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 
 /**
  * Returns the part of the plan that lists directories whose data will move to another disk, because volumes

@@ -12,6 +12,7 @@ import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hyper
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { fileIdOf } from "../../../../runtime/access/write_history.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
@@ -19,7 +20,7 @@ import { printable } from "../../../output/mod.ts";
 import type { HostMounts } from "../consent/review.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { leftFilesProblem } from "./left_files.ts";
-import { isRootOnNode, rootAccess } from "../deployment/root.ts";
+import { rootAccess } from "../deployment/root.ts";
 
 /**
  * The parts of a deployment or job that are needed to check on which node and in which directory the

@@ -7,10 +7,10 @@ import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
+import { isOnNode } from "../../../client/on_node.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { isOnNode } from "../deployment/root.ts";
 
 /**
  * Throws {@linkcode UsageError} if one of the `services` would get an empty volume whose data a migration has

@@ -10,9 +10,8 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../../runtime/lib/command.ts";
 import { isBlocked, removeDockerBlock } from "../docker_engine/docker_block.ts";
-import { isAnonymous } from "../../migration/from_docker/choices.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../docker_engine/engine.ts";
-import { isOfApplication, labelOf, nameOf } from "../docker_engine/project.ts";
+import { isAnonymous, isOfApplication, labelOf, nameOf } from "../docker_engine/project.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 
 /** What remains of an application's project in this machine's Docker. */

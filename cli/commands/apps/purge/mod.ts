@@ -12,6 +12,7 @@ import { type Inventory, PurgeService } from "../../../../proto/gen/hypercore/v1
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../../client/mod.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
@@ -21,7 +22,6 @@ import { formatLines, formatTable, printable } from "../../../output/mod.ts";
 import { loadRecovery } from "../docker.ts";
 import { JOURNALS, openJournals } from "../journal/files.ts";
 import { awaitJournal } from "../journal/cleanup_process.ts";
-import { isRootOnNode } from "../deployment/root.ts";
 import { resolveApplication, resolveNames } from "../../../current_project/mod.ts";
 import { deleteLocalData, findLocalData, type PurgeCommand } from "./local_data.ts";
 import { planPurge, type PurgePlan } from "./plan.ts";

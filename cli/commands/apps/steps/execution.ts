@@ -4,7 +4,6 @@ import { exitCode } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
-import { printForecast } from "../../monitoring/check.ts";
 import { awaitCopies } from "../data/await_copies.ts";
 import { reportManagedDirectories, withdrawUnusedConsents } from "../data/managed_directories.ts";
 import { takeFirstBackup, volumesToBackUp } from "../data/first_backup.ts";
@@ -12,6 +11,7 @@ import type { CommandJournal } from "../journal/mod.ts";
 import { type Undo, undoChanges } from "../journal/undo.ts";
 import { cancelCopy } from "../mounts/copy_record.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
+import { printForecast } from "./forecast.ts";
 
 /**
  * The part of a deployment that changes something, and that is rolled back if it fails. `up` executes one

@@ -13,7 +13,13 @@ import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_na
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { DockerContainer, DockerState, DockerVolume } from "../../apps/docker_engine/engine.ts";
-import { type DockerProject, labelOf, nameOf, serviceOf } from "../../apps/docker_engine/project.ts";
+import {
+  type DockerProject,
+  isAnonymous,
+  labelOf,
+  nameOf,
+  serviceOf,
+} from "../../apps/docker_engine/project.ts";
 
 /** The inputs of a migration from Docker: the application, and its project in Docker. */
 export interface MigrationSource {
@@ -253,8 +259,4 @@ export function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState)
     const volume = volumes.find((each) => each.Name === Name);
     return volume === undefined ? [] : [[posix.resolve("/", Destination), volume] as const];
   }));
-}
-
-export function isAnonymous({ Name }: DockerVolume): boolean {
-  return /^[0-9a-f]{64}$/.test(Name);
 }

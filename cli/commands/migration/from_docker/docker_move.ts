@@ -4,12 +4,12 @@
  */
 
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../../apps/data/managed_directories.ts";
 import { knownDirectories } from "../../apps/mounts/known_directories.ts";
-import { isRootOnNode } from "../../apps/deployment/root.ts";
 import type { Attempt } from "../../apps/plan/planned.ts";
 import { blockDuringMove, dockerBlockOf, prepareBlock } from "../../apps/docker_engine/docker_block.ts";
 import { moveProblem } from "./choices.ts";

@@ -6,6 +6,7 @@ import { create } from "@bufbuild/protobuf";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
@@ -15,7 +16,6 @@ import type { Deployment, ProjectSource } from "../../apps/deployment/deployment
 import { pathsOf } from "../../apps/data/managed_directories.ts";
 import type { Migration, Planned } from "../../apps/plan/planned.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
-import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
 import type { DockerState } from "../../apps/docker_engine/engine.ts";
 import { lostRoutes, lostRoutesText } from "../label_routes.ts";

@@ -15,10 +15,10 @@ import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { TIME_ZONE_FILES } from "../../../compose/service/volumes.ts";
-import { containersOf, isAnonymous, type MigrationSource, sourcesOf } from "./choices.ts";
+import { containersOf, type MigrationSource, sourcesOf } from "./choices.ts";
 import type { DockerContainer, DockerImage, DockerVolume } from "../../apps/docker_engine/engine.ts";
 import { shortName } from "./plan.ts";
-import { labelOf, nameOf } from "../../apps/docker_engine/project.ts";
+import { isAnonymous, labelOf, nameOf } from "../../apps/docker_engine/project.ts";
 
 /** A migration before its mounts are planned: the services still have the mounts from the Compose files. */
 export interface UnplannedMove extends MigrationSource {

@@ -11,6 +11,7 @@ import { TakeOverSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { GuardedMountSchema, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { apiUrl, sshDestination } from "../../../client/mod.ts";
+import { isOnNode } from "../../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
@@ -21,7 +22,6 @@ import { pulledDigests } from "./images.ts";
 import { commonLines, type MigrationPlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type GroupMigration, survey } from "./survey.ts";
-import { isOnNode } from "../../apps/deployment/root.ts";
 
 /**
  * Throws {@linkcode UsageError} if the flags make a migration from Docker impossible. Call this before bind

@@ -19,6 +19,7 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
+import { isRootOnNode } from "../../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
@@ -30,7 +31,6 @@ import { readProject } from "../../apps/project/read_project.ts";
 import type { MigrationToDocker } from "../../apps/deployment/changes.ts";
 import { CommandJournal } from "../../apps/journal/mod.ts";
 import { recovery, undoMigration } from "../recovery.ts";
-import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { changeApplication } from "./completion.ts";
 import {
   beginCopies,
