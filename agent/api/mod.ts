@@ -3,7 +3,7 @@
  * call passes through listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the
  * service of a feature. Each feature declares its own services and access rules; see agent/rpc/access.ts.
  * http/ has the plain HTTP API. dashboard/ has the browser application, which uses the API like any other
- * client.
+ * client. docker_socket/ serves Docker's API to containers.
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
@@ -12,6 +12,8 @@ import { Counter, type Registry } from "prom-client";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { DesiredState } from "../apps/desired_state.ts";
+import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
@@ -80,8 +82,9 @@ export interface ApiOptions {
   token: string | undefined;
   tokens: Tokens;
   cluster: Cluster;
-  /** The scheduling subsystem, which handles the requests of the plain HTTP API. */
-  scheduling: Pick<SchedulingSubsystem, "forwarding" | "apps">;
+  /** Handles the requests of the plain HTTP API. */
+  calls: Calls;
+  desired: DesiredState;
   audit: Audit;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   /**
@@ -112,14 +115,14 @@ export interface Api extends AsyncDisposable {
 /** Opens the two ports of the API: one for gRPC and Connect, one for plain HTTP. Throws an Error if an address is in use. */
 export async function openApi(node: NodeContext, options: ApiOptions): Promise<Api> {
   const { config, version, registry, log } = node;
-  const { token, cluster, scheduling, audit, ballast, addresses, ready, metrics } = options;
+  const { token, cluster, calls, desired, audit, ballast, addresses, ready, metrics } = options;
   const apis = node.stack.features.flatMap(({ clientApis = [] }) => clientApis);
   const { tokens, key } = options.tokens;
   const { core, membership } = cluster;
   const view = {
     find: cluster.view.find.bind(cluster.view),
     isSchedule: cluster.view.isSchedule.bind(cluster.view),
-    apps: scheduling.apps.store,
+    apps: desired.apps,
   };
   await using stack = new AsyncDisposableStack();
   const counters = new ApiMetrics(registry);
@@ -158,8 +161,8 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   );
   stack.use(await lockToken(config.dataDir));
   const app = httpApp({
-    api: scheduling.forwarding.calls,
-    files: scheduling.forwarding.singleFiles,
+    api: calls.workloads,
+    files: calls.singleFiles,
     view,
     guard,
     logins,

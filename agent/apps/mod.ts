@@ -42,38 +42,25 @@ import { RouteService } from "../../proto/gen/hypercore/v1/route_pb.ts";
 import { ProjectFileSchema, ProjectSchema } from "../../proto/gen/hypercore/v1/project_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import type { Log } from "../../runtime/lib/log.ts";
 import { LiveAppsView } from "./app_controller.ts";
 import { AppGarbage } from "./app_garbage.ts";
 import { AppUrls } from "./app_states.ts";
-import type { NodeBackups } from "../storage/backups/mod.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
-import type { Cluster } from "../cluster/state/mod.ts";
-import type { AgentConfig } from "../config.ts";
-import type { NodeSettings } from "../settings/mod.ts";
 import type { ClusterCalls } from "../calls/cluster_calls.ts";
 import { SPAWN_FIELDS } from "../calls/spawn_scope.ts";
-import type { ImageRecords } from "../storage/images/image_records.ts";
 import type { Images } from "../storage/images/images.ts";
-import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
-import type { ClusterMoves } from "../scheduling/moves/cluster_moves.ts";
 import { NO_TIMEOUT } from "../cluster/peer/client.ts";
 import type { PeerNetwork } from "../cluster/peer/network.ts";
-import type { Placement } from "../scheduling/placement/mod.ts";
 import { checkReplacement } from "../scheduling/placement/replacement_check.ts";
-import type { RecordStore } from "../cluster/records/records.ts";
 import { changes, type ClientApi, clientApi, OWN_DATA, peerApi, READ } from "../rpc/access.ts";
 import type { Feature, RecordKinds } from "../rpc/mod.ts";
 import { onBehalfOf } from "../rpc/principal.ts";
 import { all, ownApplication, ownWorkload, rules } from "../rpc/scope.ts";
 import { SecretRecords } from "../cluster/secrets/secret_records.ts";
-import type { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { parseImage } from "../spec/mod.ts";
-import type { NodeVolumes } from "../storage/volumes/node_volumes.ts";
-import type { Registers } from "../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { newId } from "../workloads/mod.ts";
+import { newId, type WorkloadsSubsystem } from "../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
 import { AppChanges } from "./app_changes.ts";
 import type { AppChangesOptions } from "./changes/types.ts";
@@ -92,12 +79,12 @@ import { DataHistory } from "./versions/data_history.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
-import { AppInventory, type AppInventoryOptions } from "./inventory/mod.ts";
+import { AppInventory } from "./inventory/mod.ts";
 import { inspectOwnFile } from "./origins/seeded_files.ts";
 import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
-import { LeftVolumes, type LeftVolumesOptions } from "./home_node/left_volumes.ts";
+import { LeftVolumes } from "./home_node/left_volumes.ts";
 import { StoredCopies } from "./home_node/stored_copies.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import { Preflight } from "./preflight.ts";
@@ -109,6 +96,14 @@ import { ReplicaStops } from "./replica_stops.ts";
 import type { ReportState } from "../calls/report_state.ts";
 import { replicaReports } from "./inventory/replica_reports.ts";
 import { previewApi } from "./previews/mod.ts";
+import type { DesiredState } from "./desired_state.ts";
+import type { Calls } from "../calls/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
+import { takeOverUnused } from "../scheduling/moves/idle_takeovers.ts";
+import { sendUnused } from "../scheduling/moves/unused_volumes.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
+import type { NodeContext } from "../subsystem.ts";
 
 const CHANGE = {
   role: "operate",
@@ -117,28 +112,16 @@ const CHANGE = {
   isOverridable: true,
 } as const;
 
-export interface AppsOptions
-  extends Pick<LeftVolumesOptions, "sendUnused" | "takeOverUnused">, Pick<AppInventoryOptions, "schedules"> {
-  portAccess: AppChangesOptions["portAccess"];
-  config: AgentConfig;
-  settings: NodeSettings;
+export interface AppsOptions {
   identity: NodeIdentity;
-  store: AppStore;
-  cluster: Cluster;
-  network: PeerNetwork;
-  enrolled: EnrolledNodes;
-  manager: WorkloadManager;
   images: Images;
-  imageRecords: ImageRecords;
-  workloadSecrets: WorkloadSecrets;
-  volumes: NodeVolumes;
-  registers: Registers;
-  records: RecordStore;
-  backups: NodeBackups;
-  placement: Placement;
-  moves: ClusterMoves;
-  calls: ClusterCalls;
-  log: Log;
+  portAccess: AppChangesOptions["portAccess"];
+  desired: DesiredState;
+  cluster: ClusterSubsystem;
+  workloads: WorkloadsSubsystem;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
+  calls: Calls;
 }
 
 /** This node's components for running the cluster's applications. */
@@ -166,24 +149,16 @@ export interface Apps extends Feature {
 }
 
 /** Starts this node's application controller, and opens the API service for applications. */
-export function openApps(options: AppsOptions): Apps {
-  const {
-    config,
-    identity,
-    store,
-    cluster,
-    network,
-    enrolled,
-    manager,
-    images,
-    imageRecords,
-    workloadSecrets,
-  } = options;
-  const { volumes, registers, records, moves, calls, log } = options;
-  const { core, view, driver, states, events, recordSync, signal } = cluster;
-  const { local, placer, locks, uniqueness, limits, folders, requests } = options.placement;
-  const { backups, inPlace, repositories, backupRecords } = options.backups;
-  const { nodeId } = identity;
+export function openApps({ config, settings, nodeId, log }: NodeContext, options: AppsOptions): Apps {
+  const { identity, images, cluster, storage, desired: { apps: store, schedules } } = options;
+  const { core, view, driver, states, events, records, recordSync, network, signal } = cluster;
+  const { enrolled } = cluster.members;
+  const { manager, workloadSecrets } = options.workloads;
+  const { volumes, registers, imageRecords, takeovers } = storage;
+  const { backups, inPlace, repositories, backupRecords } = storage.backups;
+  const { local, placer, locks, uniqueness, limits, folders, requests } = options.scheduling.placement;
+  const moves = options.scheduling.moves.operations;
+  const calls = options.calls.workloads;
   const { nodeName } = config;
   const volumeRecords = registers.records;
   const nowMs = Date.now;
@@ -199,13 +174,13 @@ export function openApps(options: AppsOptions): Apps {
     backupRecords,
     folders,
     secrets: new SecretRecords(records),
-    schedules: options.schedules,
+    schedules,
   });
   const appLocks = new AppLocks({ store, locks, recordSync });
   const urls = new AppUrls({
     store,
     manager,
-    settings: options.settings,
+    settings,
     ownAddress: () => cluster.membership.self.address.host,
     floatingAddress: config.entry?.addresses.at(0),
   });
@@ -224,7 +199,7 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     repositories,
     backupRecords,
-    offsite: options.backups.offsite,
+    offsite: storage.backups.offsite,
   });
   const imageUpdates = new ImageUpdates({
     nodeId,
@@ -246,7 +221,7 @@ export function openApps(options: AppsOptions): Apps {
     core,
     volumeRecords,
     isCutOff: (path, home) =>
-      home.nodeId === nodeId && options.volumes.copies.managedDirectories?.isCutOff(path) === true,
+      home.nodeId === nodeId && volumes.copies.managedDirectories?.isCutOff(path) === true,
   });
   const appsView = new LiveAppsView({
     nodeId,
@@ -266,8 +241,8 @@ export function openApps(options: AppsOptions): Apps {
     volumeRecords,
     network,
     recordSync,
-    sendUnused: options.sendUnused,
-    takeOverUnused: options.takeOverUnused,
+    sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
+    takeOverUnused: (names, signal) => takeOverUnused(names, { takeovers, signal }),
   });
   const changes = new AppChanges({
     urls,
@@ -344,7 +319,7 @@ export function openApps(options: AppsOptions): Apps {
     replicaStops,
     backups,
     inPlace,
-    recreate: options.backups.recreate,
+    recreate: storage.backups.recreate,
     backupRecords,
     registers,
     volumes,
@@ -616,9 +591,15 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
 
 /** Returns the controller's operations on replicas, images and volumes, which call the nodes that have them. */
 function replicaCalls(
-  { nodeId: selfId, calls, driver, manager, images, network, signal }:
-    & Pick<AppsOptions, "calls" | "manager" | "images" | "network">
-    & { nodeId: string; driver: CoreDriver; signal: AbortSignal },
+  { nodeId: selfId, calls, driver, manager, images, network, signal }: {
+    nodeId: string;
+    calls: ClusterCalls;
+    driver: CoreDriver;
+    manager: WorkloadManager;
+    images: Images;
+    network: PeerNetwork;
+    signal: AbortSignal;
+  },
 ): WorkloadCalls {
   return {
     async stopReplica(id, { by }) {

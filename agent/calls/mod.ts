@@ -6,7 +6,6 @@
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
-import type { Registry } from "prom-client";
 import {
   ClusterService,
   VmLogsRequestSchema,
@@ -42,11 +41,10 @@ import {
   WorkloadService,
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { Log } from "../../runtime/lib/log.ts";
-import type { Cluster } from "../cluster/state/mod.ts";
-import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
-import type { PeerNetwork } from "../cluster/peer/network.ts";
-import type { Placement } from "../scheduling/placement/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
+import type { NodeContext } from "../subsystem.ts";
+import type { TrustSubsystem } from "../trust/mod.ts";
 import { type AccessRule, type ClientApi, clientApi, peerApi, type Recorded } from "../rpc/access.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
@@ -56,14 +54,13 @@ import { all, ownWorkload, rules } from "../rpc/scope.ts";
 import type { ReportState } from "./report_state.ts";
 import type { ScheduleRecords } from "../scheduling/cron/schedule_records.ts";
 import { ScheduleStates } from "../scheduling/cron/schedule_states.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
-import { newId } from "../workloads/mod.ts";
+import { newId, type WorkloadsSubsystem } from "../workloads/mod.ts";
 import { awakeFiles } from "./awake_files.ts";
 import { ClusterCalls, LocalCalls } from "./cluster_calls.ts";
 import { clusterFiles, fileCopies, localFiles } from "./file_service.ts";
 import { LogSearch } from "./log_search.ts";
 import { usesOfName } from "./name_uses.ts";
-import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
+import { QueryAnswers } from "./query_answers.ts";
 import { SingleFiles } from "./single_files.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
@@ -103,27 +100,21 @@ const EXEC_FIELDS = [
   rules(WindowSizeSchema, all("free", "columns rows")),
 ];
 
-export interface ForwardingOptions {
-  nodeName: string;
-  cluster: Cluster;
-  network: PeerNetwork;
-  enrolled: EnrolledNodes;
-  manager: WorkloadManager;
+export interface CallsOptions {
   engine: ContainerEngine;
-  placement: Placement;
-  scheduleRecords: ScheduleRecords;
+  cluster: ClusterSubsystem;
+  workloads: WorkloadsSubsystem;
+  trust: TrustSubsystem;
+  scheduling: SchedulingSubsystem;
+  desired: { schedules: ScheduleRecords };
   scheduleClock: () => number;
-  attestations: QueryAnswerer;
-  proofs: QueryAnswerer;
   reportState: ReportState;
   audit: Audit;
-  registry: Registry;
-  log: Log;
 }
 
 /** Operations on the workloads of all nodes. */
-export interface Forwarding extends Feature {
-  calls: ClusterCalls;
+export interface Calls extends Feature {
+  workloads: ClusterCalls;
   singleFiles: SingleFiles;
   logs: LogSearch;
   localWorkloads: LocalWorkloads;
@@ -132,11 +123,15 @@ export interface Forwarding extends Feature {
 }
 
 /** Opens the API services for workloads. */
-export function openForwarding(options: ForwardingOptions): Forwarding {
-  const { nodeName, network, enrolled, manager, engine, scheduleRecords: schedules, scheduleClock } = options;
-  const { attestations, proofs, reportState, audit, registry, log } = options;
-  const { membership, core, driver, view, states } = options.cluster;
-  const { local, placer, policies } = options.placement;
+export function openCalls(
+  { config: { nodeName }, registry, log }: NodeContext,
+  options: CallsOptions,
+): Calls {
+  const { engine, scheduleClock, reportState, audit, workloads: { manager }, desired: { schedules } } =
+    options;
+  const { attestations, clusterProofs: { queries: proofs } } = options.trust;
+  const { membership, core, driver, view, states, network, members: { enrolled } } = options.cluster;
+  const { local, placer, policies } = options.scheduling.placement;
   const localCalls = new LocalCalls({ manager, engine, membership, driver, local });
   const logs = new LogSearch({ core, view, membership, engine, states, manager });
   const scheduleStates = new ScheduleStates({ schedules, core, scheduleClock });
@@ -196,7 +191,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   const allStats = clusterStats({ local: stats, core, view, network });
   return {
     stats: allStats,
-    calls,
+    workloads: calls,
     singleFiles,
     logs,
     localWorkloads: workloads,

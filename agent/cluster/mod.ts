@@ -2,7 +2,7 @@
  * The cluster subsystem: membership, calls between members, and the data that all members share. {@linkcode
  * openMember} opens members/, records/, peer/ and subnets/. Once the higher subsystems have read their
  * records, {@linkcode openGossip} adds secrets/ and state/, which tracks the workloads of all nodes and
- * detects failures.
+ * detects failures. core/ makes its decisions, without I/O, and routes/ gives the routes to this node's proxy.
  */
 
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";

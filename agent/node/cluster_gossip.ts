@@ -9,6 +9,8 @@ import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { lostRevision } from "../apps/app_store.ts";
+import type { Apps } from "../apps/mod.ts";
+import type { Calls } from "../calls/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Placement } from "../scheduling/placement/mod.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
@@ -27,6 +29,8 @@ export interface GossipReceivers {
   network: NetworkSubsystem;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  calls: Calls;
+  apps: Apps;
   addresses: NodeAddresses;
   audit: Audit;
   /** Stops the agent. Called when another node has the same name as this one. */
@@ -40,7 +44,7 @@ export interface GossipReceivers {
  */
 export function connectGossip({ config, nodeId, log }: NodeContext, receivers: GossipReceivers): void {
   const { cluster, manager, trust, addresses, audit, network: { tunnel, discovery } } = receivers;
-  const { desired, placement, apps: { watcher } } = receivers.scheduling;
+  const { scheduling: { placement }, apps: { store, watcher } } = receivers;
   const effects = new ClusterEffects({
     ...cluster,
     config: config.cluster,
@@ -48,7 +52,7 @@ export function connectGossip({ config, nodeId, log }: NodeContext, receivers: G
     placer: placement.placer,
     evictions: placement.evictions,
     takeovers: receivers.storage.takeovers,
-    apps: desired.apps,
+    apps: store,
     audit,
     beacon: trust.beacons,
     watcher,
@@ -66,9 +70,9 @@ export function connectGossip({ config, nodeId, log }: NodeContext, receivers: G
 }
 
 /** Passes membership changes, user events and queries from gossip to the cluster core and the other receivers. */
-function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, log: Log): void {
+function receiveGossip({ cluster, manager, calls, stop }: GossipReceivers, log: Log): void {
   const { membership, core, driver, routes, events, recordSync, network, durable, labels } = cluster;
-  const { answers, logs } = scheduling.forwarding;
+  const { answers, logs } = calls;
   const membersChanged = () => {
     network.changed();
     if (routes.haveMoved()) void manager.syncRoutes();

@@ -10,6 +10,7 @@ import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { AppStore } from "../apps/app_store.ts";
+import type { Apps } from "../apps/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
@@ -28,6 +29,7 @@ interface ClusterSubsystems {
   network: NetworkSubsystem;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  apps: Apps;
   operations: {
     offsite: Omit<OffsiteBackups, "backUpFor"> & {
       state(): { volumes: ReadonlyMap<string, number> } | undefined;
@@ -124,9 +126,9 @@ export class LaterSubsystems {
     this.#require("subsystems").cluster.subnets.isAddressOf(nodeId, address);
   readonly nodeSubnets = () => this.#require("subsystems").cluster.subnets.claimed;
   readonly scopesOf = (workload: Workload) =>
-    this.#require("subsystems").scheduling.apps.replicaBackups.scopesOf(workload);
+    this.#require("subsystems").apps.replicaBackups.scopesOf(workload);
   readonly contextsOf = (names: readonly string[]) =>
-    this.#require("subsystems").scheduling.apps.restorePoints.contextsOf(names);
+    this.#require("subsystems").apps.restorePoints.contextsOf(names);
   readonly move = (id: string, signal: AbortSignal) =>
     this.#require("subsystems").scheduling.moves.failingVolumes.move(id, signal);
   readonly eligibility: GroupEligibility = {
@@ -153,7 +155,7 @@ export class LaterSubsystems {
   }
 
   get #apps(): AppStore | undefined {
-    return this.opened.subsystems?.scheduling.desired.apps;
+    return this.opened.subsystems?.apps.store;
   }
 
   #require<Name extends keyof LaterSubsystems["opened"]>(name: Name) {

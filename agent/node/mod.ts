@@ -2,7 +2,8 @@
  * Assembles a node from its subsystems, which {@linkcode startNode} opens in order. Each subsystem's mod.ts
  * opens its features. later_subsystems.ts holds the calls to subsystems that open later. cluster_gossip.ts
  * passes gossip to the subsystems, and cluster_effects.ts executes the decisions of the cluster core.
- * conditions/ detects whether the node can do its work.
+ * deployment.ts connects scheduling, calls and applications. conditions/ detects whether the node can do
+ * its work.
  */
 
 import type { Ballast } from "../../runtime/machine/ballast.ts";
@@ -16,6 +17,7 @@ import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAccess, openApi, openAudit, servePeers } from "../api/mod.ts";
+import { openDesiredState } from "../apps/desired_state.ts";
 import { refuseClone } from "../cluster/members/clone_mark.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import { openGossip, openMember } from "../cluster/mod.ts";
@@ -31,7 +33,6 @@ import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { Feature } from "../rpc/mod.ts";
-import { openDesiredState, openScheduling } from "../scheduling/mod.ts";
 import { NodeSettings } from "../settings/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import { openLocalStorage, openStorage, openStorageRecords } from "../storage/mod.ts";
@@ -41,6 +42,7 @@ import { FeatureStack, type NodeContext } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
+import { openDeployment } from "./deployment.ts";
 import { guardAgainstDowngrade, guardRequest } from "./downgrade_guard.ts";
 import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
@@ -221,7 +223,7 @@ export async function startNode(
   });
   const local = { ...machine, localTrust, disk, manager };
   const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
-  const scheduling = openScheduling(node, {
+  const { scheduling, calls, apps } = openDeployment(node, {
     ...machine,
     cluster,
     workloads,
@@ -245,6 +247,8 @@ export async function startNode(
     ports,
     storage,
     scheduling,
+    desired,
+    apps,
     usage: trust.usage,
     addresses,
     later,
@@ -261,11 +265,23 @@ export async function startNode(
     }),
   );
   const tokens = openAccess(node, { cluster, scheduling, audit });
-  later.opened.subsystems = { cluster, network, storage, scheduling, operations };
+  later.opened.subsystems = { cluster, network, storage, scheduling, apps, operations };
 
   // 4. Connect the subsystems to the cluster, and join it.
   servePeers(node, { cluster, audit });
-  connectGossip(node, { cluster, manager, trust, network, storage, scheduling, addresses, audit, stop });
+  connectGossip(node, {
+    cluster,
+    manager,
+    trust,
+    network,
+    storage,
+    scheduling,
+    calls,
+    apps,
+    addresses,
+    audit,
+    stop,
+  });
   const enrolledBy = machine.keys.enrolment?.address;
   cluster.membership.keepJoining([
     ...enrolledBy ? [formatHostPort(enrolledBy)] : [],
@@ -286,7 +302,17 @@ export async function startNode(
   for (const feature of stack.features) await feature.start?.();
   await network.serve();
   const ready = () => requireReady(machine, addresses);
-  const api = openApi(node, { ...machine, cluster, scheduling, tokens, audit, addresses, ready, metrics });
+  const api = openApi(node, {
+    ...machine,
+    cluster,
+    calls,
+    desired,
+    tokens,
+    audit,
+    addresses,
+    ready,
+    metrics,
+  });
   later.opened.api = api;
   const { apiAddress, httpAddress, tags } = stack.use(await api);
   later.opened.apiTags = tags;

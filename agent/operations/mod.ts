@@ -7,6 +7,7 @@
  * - removal/ retires a healthy node.
  * - alerts/ reports problems, and monitoring/ reports the load.
  * - connectivity/ tests the network with real packets.
+ * - logs/ reads and searches the logs of all nodes.
  * - history/ records events and incidents.
  * - backup_files/ reads individual files from backups.
  * - trial/ starts a test container for `install` and `check`.
@@ -17,6 +18,8 @@
 
 import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { DesiredState } from "../apps/desired_state.ts";
+import type { Apps } from "../apps/mod.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { SecretRecords } from "../cluster/secrets/secret_records.ts";
@@ -64,6 +67,8 @@ export interface OperationsOptions
   network: Pick<NetworkSubsystem, "discovery" | "tunnel" | "domains" | "certificates">;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  desired: DesiredState;
+  apps: Apps;
   usage: NodeUsage;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
 }
@@ -81,7 +86,7 @@ export function openOperations(
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
   const { tunnel } = options.network;
   const { volumes, registers, restic, backups, imageRecords } = options.storage;
-  const { desired, apps, placement, placement: { placer }, moves } = options.scheduling;
+  const { desired, apps, scheduling: { placement, placement: { placer }, moves } } = options;
   const settings = stack.add(
     new Settings(node, {
       cluster,
@@ -239,6 +244,7 @@ export function openOperations(
       images,
       storage,
       scheduling,
+      desired,
       snapshots,
       revocation,
       usage: options.usage,

@@ -1,225 +1,71 @@
 /**
- * Scheduling decides what should run (apps/ for applications, cron/ for scheduled jobs), on which node it
- * starts (placement/), and how it moves to another node (moves/). It also forwards calls to a workload's node
- * (forwarding/), reads logs (logs/), and serves Docker's API to containers (docker_socket/).
+ * Scheduling decides on which node a workload starts (placement/), how it moves to another node (moves/), and
+ * when a scheduled job runs (cron/).
  *
  * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed
  * node's workload.
  */
 
-import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
-import type { PortAccessRecorder } from "../network/ports/access/recorder.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
-import type { Ingress } from "../network/ingress/mod.ts";
-import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
-import type { Audit } from "../rpc/audit_entry.ts";
-import type { RequiredImages } from "../storage/images/image_garbage.ts";
+import type { Replica, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import { pinIfPrivileged, requireTrustedImage } from "../storage/images/privileged_images.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
-import type { NodeIdentity } from "../trust/beacon/identity.ts";
+import type { SetReplica } from "../storage/volumes/stateful_sets.ts";
+import type { VolumeRecords } from "../storage/volumes/volume_records.ts";
 import type { TrustSubsystem } from "../trust/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadsSubsystem } from "../workloads/mod.ts";
-import { AppStore } from "../apps/app_store.ts";
-import { checkBorrowing } from "../apps/inventory/borrowed_volumes.ts";
-import { type Apps, openApps } from "../apps/mod.ts";
-import type { RunVotes } from "./cron/electors.ts";
-import { openRunVotes, openSchedules } from "./cron/mod.ts";
-import { ScheduleRecords } from "./cron/schedule_records.ts";
-import { openDockerSocket } from "../api/docker_socket/mod.ts";
-import { type Forwarding, openForwarding } from "../calls/mod.ts";
-import { requiredImages, secretUsers } from "../apps/in_use.ts";
-import { logTag } from "../operations/logs/log_tag.ts";
-import { openLogs } from "../operations/logs/mod.ts";
-import { FailedStarts } from "./moves/failed_starts.ts";
-import { takeOverUnused } from "./moves/idle_takeovers.ts";
-import { type Moves, openFailback, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
-import type { Failback } from "./moves/failback.ts";
+import { openSchedules, type SchedulesOptions } from "./cron/mod.ts";
+import type { ScheduleRecords } from "./cron/schedule_records.ts";
+import { FailedStarts, type FailedStartsOptions } from "./moves/failed_starts.ts";
+import {
+  type Moves,
+  type MovesOptions,
+  openFailback,
+  openMoves,
+  openTransfers,
+  type Transfers,
+  type TransfersOptions,
+} from "./moves/mod.ts";
+import type { Failback, FailbackOptions } from "./moves/failback.ts";
 import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement, type PlacementOptions } from "./placement/mod.ts";
-import { requireCompleteVolumes } from "../apps/managed_directories/app_directories.ts";
-import { requestedVolumes } from "../spec/mounts.ts";
 
-/**
- * The stored applications and schedules. Lower subsystems read them too, so they are opened before those
- * subsystems.
- */
-export interface DesiredState {
-  apps: AppStore;
-  schedules: ScheduleRecords;
-  /** This node's votes on which node starts each scheduled run. */
-  runVotes: RunVotes;
-  /** Returns the images that the cluster's workloads, schedules and applications need. */
-  requiredImages(core: ClusterCore): Promise<RequiredImages>;
-  /** Returns the names of the workloads, services and schedules that use each secret. */
-  secretUsers(core: ClusterCore): Map<string, string[]>;
-}
+/** What scheduling reads from the stored applications. */
+type StoredApps =
+  & PlacementOptions["apps"]
+  & TransfersOptions["apps"]
+  & MovesOptions["apps"]
+  & FailbackOptions["apps"]
+  & FailedStartsOptions["apps"]
+  & { otherMembers(replica: Replica, volumes: VolumeRecords): SetReplica[] };
 
-export async function openDesiredState(
-  { log }: NodeContext,
-  { dir, records }: Member,
-): Promise<DesiredState> {
-  const apps = new AppStore(records, log);
-  const schedules = new ScheduleRecords(records);
-  return {
-    apps,
-    schedules,
-    runVotes: await openRunVotes(dir),
-    requiredImages: (core) => requiredImages({ core, schedules, apps }),
-    secretUsers: (core) => secretUsers({ core, schedules, apps }),
-  };
-}
-
-export interface SchedulingOptions {
-  identity: NodeIdentity;
-  engine: ContainerEngine;
-  images: Images;
-  /** Returns the current time for schedules, in milliseconds since the epoch. */
-  scheduleClock: () => number;
-  audit: Audit;
-  desired: DesiredState;
+export interface SchedulingOptions extends
+  Pick<
+    PlacementOptions,
+    "identity" | "images" | "discovery" | "entry" | "portAccess" | "storeEdits" | "checkMounts" | "stateTags"
+  > {
+  desired: { apps: StoredApps; schedules: ScheduleRecords };
   cluster: ClusterSubsystem;
   workloads: WorkloadsSubsystem;
   trust: TrustSubsystem;
   storage: StorageSubsystem;
-  discovery: PrivateNetworks;
-  entry: Ingress;
-  portAccess: PortAccessRecorder;
-  /** Returns the tags that the API adds to this node's published state. */
-  apiTags: () => Record<string, string>;
 }
 
 export interface SchedulingSubsystem {
-  desired: DesiredState;
   transfers: Transfers;
   placement: Placement;
   moves: Moves;
   failback: Pick<Failback, "noteShutdown">;
-  forwarding: Forwarding;
-  apps: Apps;
 }
 
-/**
- * Opens the features of the scheduling subsystem. The application controller does not act until
- * `apps.watcher.start` is called.
- */
-export function openScheduling(node: NodeContext, options: SchedulingOptions): SchedulingSubsystem {
-  const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
-  const { identity, engine, images, scheduleClock, audit, desired, cluster } = options;
-  const { apps: appStore, schedules: scheduleRecords, runVotes } = desired;
-  const { network, records, members: { enrolled } } = cluster;
-  const { manager, workloadSecrets } = options.workloads;
-  const { attestations, clusterProofs } = options.trust;
-  const { volumes, registers, backups, imageRecords } = options.storage;
-  const { transfers, placement, placement: { placer }, moves, failback } = openPlacementAndMoves(node, {
-    ...options,
-    storeEdits: (application) => apps.storedCopies.update(application),
-  });
-  const forwarding = stack.add(openForwarding({
-    nodeName,
-    cluster,
-    network,
-    enrolled,
-    manager,
-    engine,
-    placement,
-    scheduleRecords,
-    scheduleClock,
-    attestations,
-    proofs: clusterProofs.queries,
-    reportState: (state) => apps.reportState(state),
-    audit,
-    registry,
-    log,
-  }));
-  const { calls, logs: search, localWorkloads: local } = forwarding;
-  const logs = {
-    nodeId,
-    core: cluster.core,
-    changes: cluster.changes,
-    enrolled,
-    network,
-    engine,
-    manager,
-    apps: appStore,
-    schedules: scheduleRecords,
-    search,
-    local,
-    log,
-  };
-  stack.add(openLogs(logs));
-  stack.add(openDockerSocket({
-    node: { id: nodeId, name: nodeName, version: node.version },
-    core: cluster.core,
-    changes: cluster.changes,
-    labels: cluster.labels,
-    apps: appStore,
-    discovery: options.discovery,
-    engine,
-    manager,
-    logs,
-    stats: forwarding.stats,
-  }));
-  stack.add(openSchedules({
-    config,
-    nodeId,
-    schedules: scheduleRecords,
-    runVotes,
-    cluster,
-    network,
-    spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
-    async pinIfPrivileged(request, signal) {
-      await requireTrustedImage(request, { images, imageRecords });
-      return await pinIfPrivileged(request, { images, imageRecords, signal });
-    },
-    async checkSharing({ request, spec }, asked) {
-      await placement.uniqueness.check({ ...spec, mounts: [] });
-      const sources = { store: appStore, core: cluster.core, volumeRecords: registers.records };
-      return await checkBorrowing(request, { ...sources, ...asked, nodeId, manager, network });
-    },
-    stop: (id) => calls.stop(id),
-    lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
-    workloadSecrets,
-    scheduleClock,
-    log,
-  }));
-  const apps: Apps = stack.add(openApps({
-    config,
-    settings: node.settings,
-    identity,
-    store: appStore,
-    portAccess: options.portAccess,
-    schedules: scheduleRecords,
-    sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
-    takeOverUnused: (names, signal) =>
-      takeOverUnused(names, { takeovers: options.storage.takeovers, signal }),
-    cluster,
-    network,
-    enrolled,
-    manager,
-    images,
-    imageRecords,
-    workloadSecrets,
-    volumes,
-    registers,
-    records,
-    backups,
-    placement,
-    moves: moves.operations,
-    calls,
-    log,
-  }));
-  stack.add(apps.storedCopies);
-  return { desired, transfers, placement, moves, failback, forwarding, apps };
-}
-
-function openPlacementAndMoves(
+/** Opens placement and moves. {@linkcode openCron} opens the scheduled jobs. */
+export function openScheduling(
   { config, settings, stack, log }: NodeContext,
-  options: SchedulingOptions & Pick<PlacementOptions, "storeEdits">,
-) {
+  options: SchedulingOptions,
+): SchedulingSubsystem {
   const { identity, images, cluster, desired: { apps, schedules } } = options;
   const { core, network, records, durable, locks, members: { keyring } } = cluster;
   const { manager, workloadSecrets } = options.workloads;
@@ -267,18 +113,8 @@ function openPlacementAndMoves(
     discovery: options.discovery,
     entry: options.entry,
     portAccess: options.portAccess,
-    checkMounts: (request) =>
-      requireCompleteVolumes(requestedVolumes(request), { store: apps, volumeRecords }),
-    stateTags: () => ({
-      ...options.apiTags(),
-      ...options.storage.writeLosses.tags,
-      ...logTag(options.engine.listLogs(), {
-        isStopped: (id) => core.isStopped(id),
-        // Check `apps.names` before calling `apps.adopted`, which is much slower. This callback runs for
-        // every retained log whenever the node's state changes.
-        isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
-      }),
-    }),
+    checkMounts: options.checkMounts,
+    stateTags: options.stateTags,
     takeovers,
     log,
   }));
@@ -337,4 +173,46 @@ function openPlacementAndMoves(
     }),
   );
   return { transfers, placement, moves, failback };
+}
+
+export interface CronOptions extends Pick<SchedulesOptions, "stop" | "scheduleClock"> {
+  desired: Pick<SchedulesOptions, "schedules" | "runVotes">;
+  images: Images;
+  cluster: ClusterSubsystem;
+  workloads: WorkloadsSubsystem;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
+  /** Throws if a run may not mount the volumes of others. Returns those to which it may write. */
+  checkBorrowing(
+    run: VmSpawnRequest,
+    asked: { allowsSharedWrites: boolean; signal: AbortSignal },
+  ): Promise<string[]>;
+}
+
+/** Opens the scheduled jobs. They open after the workload calls, with which they stop their runs. */
+export function openCron({ config, nodeId, stack, log }: NodeContext, options: CronOptions): void {
+  const { images, cluster, desired: { schedules, runVotes }, storage: { imageRecords } } = options;
+  const { placer, uniqueness } = options.scheduling.placement;
+  stack.add(openSchedules({
+    config,
+    nodeId,
+    schedules,
+    runVotes,
+    cluster,
+    network: cluster.network,
+    spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
+    async pinIfPrivileged(request, signal) {
+      await requireTrustedImage(request, { images, imageRecords });
+      return await pinIfPrivileged(request, { images, imageRecords, signal });
+    },
+    async checkSharing({ request, spec }, asked) {
+      await uniqueness.check({ ...spec, mounts: [] });
+      return await options.checkBorrowing(request, asked);
+    },
+    stop: options.stop,
+    lockName: (name, id, signal) => uniqueness.lock({ kind: "name", value: name }, id, signal),
+    workloadSecrets: options.workloads.workloadSecrets,
+    scheduleClock: options.scheduleClock,
+    log,
+  }));
 }

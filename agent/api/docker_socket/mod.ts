@@ -15,11 +15,12 @@ import {
 } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Changes } from "../../../runtime/lib/changes.ts";
-import type { Feature } from "../../rpc/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { CLIENT } from "../../rpc/principal.ts";
 import { DOCKER_SOCKET } from "../../spec/grants.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
+import type { NodeContext } from "../../subsystem.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../../apps/app_store.ts";
 import { readLogs } from "../../operations/logs/mod.ts";
@@ -43,15 +44,37 @@ export interface DockerSocketOptions extends ContainersOptions {
  * Opens the emulated Docker socket. Requests wait until this node has the states of the other nodes, because
  * a proxy such as Traefik would drop the routes to containers that are missing from an incomplete list.
  */
-export function openDockerSocket(options: DockerSocketOptions): Feature {
+export function openDockerSocket(
+  { config, nodeId, version, stack }: NodeContext,
+  { engine, discovery, logs, cluster, workloads, desired, calls }:
+    & Pick<DockerSocketOptions, "engine" | "discovery" | "logs">
+    & {
+      cluster: ClusterSubsystem;
+      workloads: Pick<DockerSocketOptions, "manager">;
+      desired: Pick<DockerSocketOptions, "apps">;
+      calls: Pick<DockerSocketOptions, "stats">;
+    },
+): void {
+  const options: DockerSocketOptions = {
+    node: { id: nodeId, name: config.nodeName, version },
+    core: cluster.core,
+    changes: cluster.changes,
+    labels: cluster.labels,
+    apps: desired.apps,
+    discovery,
+    engine,
+    manager: workloads.manager,
+    logs,
+    stats: calls.stats,
+  };
   const containers = new Containers(options);
-  return {
+  stack.add({
     start() {
-      options.engine.dockerSockets.serve((id) =>
+      engine.dockerSockets.serve((id) =>
         requestListener(dockerApi(clientOptions(id, { ...options, containers })))
       );
     },
-  };
+  });
 }
 
 /** Returns the options of the emulated Docker API for one client, the local workload with this id. */

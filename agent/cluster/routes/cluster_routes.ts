@@ -20,7 +20,7 @@ import {
 } from "../core/routing/route_plan.ts";
 import { hopPortOf, isForeign, TAG } from "../core/tags.ts";
 import type { OwnRoute } from "../core/routing/route_set.ts";
-import type { SerfMember } from "../state/serf_member.ts";
+import type { ClusterMember } from "../core/contract.ts";
 import {
   type ApplicationRules,
   protectionsVersion,
@@ -30,7 +30,7 @@ import {
 
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "agentlessProxy" | "routePlan">;
-  membership: Pick<SerfMember, "members">;
+  membership: { members(): ReadonlyMap<string, ClusterMember> };
   apps: StoredRules;
 }
 
@@ -43,7 +43,7 @@ export class ClusterRoutes {
    * The member list at the last call of {@linkcode changes}. `#usedEndpoints` has the endpoints of the
    * members that routes may lead to.
    */
-  #members?: ReturnType<SerfMember["members"]>;
+  #members?: ReadonlyMap<string, ClusterMember>;
   readonly #usedEndpoints = new Map<string, string>();
   /**
    * The routes to this node's workloads at the last call of {@linkcode changes}, grouped by application or

@@ -4,8 +4,9 @@
  * consists of short hashes. A collision only causes an unnecessary call.
  */
 
-import type { ContainerLog } from "../../../runtime/engine.ts";
 import { applicationOf } from "../../../runtime/contract/logs.ts";
+import type { ContainerEngine, ContainerLog } from "../../../runtime/engine.ts";
+import type { AppStore } from "../../apps/app_store.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 
 /**
@@ -25,6 +26,20 @@ export interface LogTagOptions {
   isStopped(id: string): boolean;
   /** Returns whether this workload was converted to an application of the same name. */
   isAdopted(workload: { id: string; name: string }): boolean;
+}
+
+/** Returns this node's {@linkcode logTag}. */
+export function ownLogTag({ engine, core, apps }: {
+  engine: Pick<ContainerEngine, "listLogs">;
+  core: Pick<LogTagOptions, "isStopped">;
+  apps: Pick<AppStore, "names" | "adopted">;
+}): Record<string, string> {
+  return logTag(engine.listLogs(), {
+    isStopped: (id) => core.isStopped(id),
+    // Check `apps.names` before calling `apps.adopted`, which is much slower. This callback runs for
+    // every retained log whenever the node's state changes.
+    isAdopted: (workload) => apps.names.has(workload.name) && apps.adopted(workload) !== undefined,
+  });
 }
 
 /**

@@ -12,7 +12,7 @@ import { CLIENT } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { NEXT_LINES_MS } from "./history.ts";
 import { logTag, MAX_LOG_KEYS, mayHaveLogs } from "./log_tag.ts";
-import { openLogs } from "./mod.ts";
+import { serveLogs } from "./mod.ts";
 import { MAX_LOG_NAMES } from "./selection.ts";
 import { LIST_LOGS_MS, listLocalLogs } from "./survey.ts";
 import type { LogEvent, LogsOptions } from "./types.ts";
@@ -44,7 +44,7 @@ class Cluster {
 
   /** Returns the lines and the missing nodes of a call. */
   async read(fields: MessageInitShape<typeof ReadLogsRequestSchema> = {}, scope?: Scope): Promise<string[]> {
-    const methods = openLogs(this.#options()).clientApis![0].methods as unknown as ServiceImpl<
+    const methods = serveLogs(this.#options()).clientApis![0].methods as unknown as ServiceImpl<
       typeof LogService
     >;
     const principal = { name: "ci", role: "operate" } as const;

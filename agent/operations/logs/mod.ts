@@ -14,10 +14,14 @@ import {
   ReadLogsRequestSchema,
   SearchLogsRequestSchema,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import type { Calls } from "../../calls/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules } from "../../rpc/scope.ts";
+import type { NodeContext } from "../../subsystem.ts";
+import type { WorkloadsSubsystem } from "../../workloads/mod.ts";
 import { removeLogsWithApplications } from "./cleanup.ts";
 import { followLogs } from "./follow.ts";
 import { History } from "./history.ts";
@@ -28,8 +32,37 @@ import { checkNames, Selection } from "./selection.ts";
 import { listLocalLogs, surveyLogs } from "./survey.ts";
 import type { LogEvent, LogsOptions } from "./types.ts";
 
+/** Opens the logs, and returns what {@linkcode readLogs} needs. */
+export function openLogs(
+  { nodeId, stack, log }: NodeContext,
+  { engine, cluster, workloads, desired, calls }: {
+    engine: LogsOptions["engine"];
+    cluster: ClusterSubsystem;
+    workloads: WorkloadsSubsystem;
+    desired: Pick<LogsOptions, "apps" | "schedules">;
+    calls: Calls;
+  },
+): LogsOptions {
+  const options = {
+    nodeId,
+    core: cluster.core,
+    changes: cluster.changes,
+    enrolled: cluster.members.enrolled,
+    network: cluster.network,
+    engine,
+    manager: workloads.manager,
+    apps: desired.apps,
+    schedules: desired.schedules,
+    search: calls.logs,
+    local: calls.localWorkloads,
+    log,
+  };
+  stack.add(serveLogs(options));
+  return options;
+}
+
 /** Opens the API services for logs, and starts deleting the logs of applications that are removed. */
-export function openLogs(options: LogsOptions): Feature {
+export function serveLogs(options: LogsOptions): Feature {
   const scanner = new LogScanner(options.engine);
   return {
     ...removeLogsWithApplications(options),

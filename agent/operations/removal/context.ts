@@ -2,6 +2,7 @@ import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts"
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import type { DesiredState } from "../../apps/desired_state.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
@@ -30,6 +31,7 @@ export interface RemovalContext {
   images: Pick<Images, "names" | "ensure">;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  desired: DesiredState;
   snapshots: Pick<Snapshots, "take">;
   revocation: Pick<Revocation, "revoke">;
   usage: Pick<NodeUsage, "handOver">;

@@ -20,7 +20,7 @@ import { imagesOf } from "../../spec/mounted_images.ts";
  * if a member does not respond.
  */
 export async function listNodeContents(context: RemovalContext, signal: AbortSignal): Promise<NodeContents> {
-  const { nodeId, manager, storage: { backupRecords, registers }, scheduling: { desired, placement } } =
+  const { nodeId, manager, storage: { backupRecords, registers }, desired, scheduling: { placement } } =
     context;
   const copyRefusals = await exchangeRecords(context, signal);
   const volumes = await manager.volumes();
@@ -95,7 +95,7 @@ interface Named {
  * may recover while the move waits.
  */
 function stoppedMemberOf(
-  { cluster: { core }, storage, scheduling: { desired: { apps } } }: RemovalContext,
+  { cluster: { core }, storage, desired: { apps } }: RemovalContext,
   { replica }: VmSpawnRequest,
 ): string | undefined {
   if (replica === undefined) return undefined;
@@ -108,7 +108,7 @@ function stoppedMemberOf(
 
 /** Returns the cron schedules and the replicas that are currently not running on any node. */
 function dormant(
-  { cluster: { core }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
+  { cluster: { core }, desired: { apps, schedules } }: RemovalContext,
 ): Named[] {
   const active = new Set(
     core.list().filter(({ workload }) => !["stopped", "completed", "failed"].includes(workload.status))
@@ -138,7 +138,7 @@ function dormant(
  * versions that a schedule or a rollback needs.
  */
 async function loadedImages(
-  { images, storage: { imageRecords }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
+  { images, storage: { imageRecords }, desired: { apps, schedules } }: RemovalContext,
 ): Promise<NodeContents["images"]> {
   const templates = [...apps.names].flatMap((name) => apps.revisions(name)).flatMap(({ value }) =>
     value.services

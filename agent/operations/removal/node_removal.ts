@@ -107,7 +107,7 @@ export class NodeRemoval {
   }
 
   async *#moveWorkloads(): AsyncGenerator<string> {
-    const { nodeId, manager, scheduling: { moves: { mover }, desired: { apps } } } = this.#context;
+    const { nodeId, manager, scheduling: { moves: { mover } }, desired: { apps } } = this.#context;
     const having = (...kinds: ReturnType<typeof kindOf>[]) =>
       manager.list().filter((each) => kinds.includes(kindOf(each)));
     yield* this.#await(() => having("job").map((job) => ({ text: `job ${nameOf(job)} to finish` })));
