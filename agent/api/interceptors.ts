@@ -10,7 +10,7 @@ import { CLIENT, isAdmin, isRoot, type Principal } from "../rpc/principal.ts";
 import { allMessages, denied, type FieldRules, limitRequest } from "../rpc/scope.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 import { checkHostRole } from "../spec/host/host_privileges.ts";
-import { checkEntry, checkSpawn } from "../apps/managed_directories/token_mounts.ts";
+import { checkEntry, checkSpawn } from "../apps/validation/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
 

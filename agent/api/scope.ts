@@ -10,7 +10,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { ownerOfResource } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
-import type { AppStore } from "../apps/app_store.ts";
+import type { AppStore } from "../apps/store/app_store.ts";
 import { isNeighbors, namesakesOf, ownersOfWorkload } from "../apps/inventory/namesakes.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { repositoryPattern } from "../trust/policy/pattern.ts";

@@ -20,14 +20,14 @@ import { ANN, BOB } from "../proxy/testing/users.ts";
 import { memoryStore } from "../cluster/records/testing.ts";
 import { toWire } from "../cluster/records/wire.ts";
 import type { Register } from "../storage/volumes/core/register.ts";
-import { AppChanges } from "./app_changes.ts";
+import { AppChanges } from "./changes/app_changes.ts";
 import type { AppChangesOptions } from "./changes/types.ts";
-import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
+import { AppGarbage, type AppGarbageOptions } from "./store/app_garbage.ts";
 import { INSTALLED_BASE_URL } from "../settings/definitions.ts";
-import { AppStates, AppUrls } from "./app_states.ts";
-import { AppStore } from "./app_store.ts";
-import { BY_CLUSTER } from "./home_node/token_changes.ts";
-import { checkApplication } from "./check_application.ts";
+import { AppStates, AppUrls } from "./status/app_states.ts";
+import { AppStore } from "./store/app_store.ts";
+import { BY_CLUSTER } from "./validation/token_changes.ts";
+import { checkApplication } from "./validation/check_application.ts";
 import {
   MAX_APP_REPLICAS,
   MAX_APPLICATIONS,
@@ -37,12 +37,12 @@ import {
 } from "./core/limits.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import { begin } from "./core/next_steps.ts";
-import { withoutPorts } from "./changes/take_over.ts";
-import { ImageChoice } from "./image_choice.ts";
-import { ImageVersionRecords } from "./image_version_records.ts";
-import { followRollout } from "./rollout_stream.ts";
-import { ServiceJobs } from "./service_jobs.ts";
-import { ReplicaStops } from "./replica_stops.ts";
+import { withoutPorts } from "./validation/take_over.ts";
+import { ImageChoice } from "./versions/image_choice.ts";
+import { ImageVersionRecords } from "./versions/image_version_records.ts";
+import { followRollout } from "./rollout/rollout_stream.ts";
+import { ServiceJobs } from "./lifecycle/service_jobs.ts";
+import { ReplicaStops } from "./lifecycle/replica_stops.ts";
 
 const imageChoice = new ImageChoice(
   {

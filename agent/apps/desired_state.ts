@@ -5,7 +5,7 @@ import { openRunVotes } from "../scheduling/cron/mod.ts";
 import { ScheduleRecords } from "../scheduling/cron/schedule_records.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { NodeContext } from "../subsystem.ts";
-import { AppStore } from "./app_store.ts";
+import { AppStore } from "./store/app_store.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
 
 /**

@@ -1,7 +1,7 @@
 import { isBuilt } from "../../runtime/image/reference.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nextTurn } from "../../runtime/lib/async.ts";
-import type { AppStore } from "./app_store.ts";
+import type { AppStore } from "./store/app_store.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/instances.ts";
 import { imageKey, type RequiredImages } from "../storage/images/image_garbage.ts";

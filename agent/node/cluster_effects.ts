@@ -1,6 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { AppWatcher } from "../apps/app_watcher.ts";
+import type { AppWatcher } from "../apps/rollout/app_watcher.ts";
 import type { Beacon } from "../trust/beacon/mod.ts";
 import type { ClusterEvents } from "../cluster/state/cluster_events.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";

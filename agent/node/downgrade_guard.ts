@@ -17,10 +17,10 @@ import {
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Records } from "../cluster/records/records.ts";
 import { raisedLimitIn } from "../cluster/state/raised_limits.ts";
-import { raisedLimitInRevision } from "../apps/changes/revision_encoding.ts";
+import { raisedLimitInRevision } from "../apps/store/revision_encoding.ts";
 import { markDataFormat } from "./data_format.ts";
-import { type AppStore, DIRECTORIES, REVISION } from "../apps/app_store.ts";
-import { ImageVersionRecords, VERSIONS_PREFIX } from "../apps/image_version_records.ts";
+import { type AppStore, DIRECTORIES, REVISION } from "../apps/store/app_store.ts";
+import { ImageVersionRecords, VERSIONS_PREFIX } from "../apps/versions/image_version_records.ts";
 
 export interface DowngradeGuardOptions {
   dataDir: string;

@@ -10,9 +10,9 @@ import { silentLog as log } from "../../runtime/lib/log.ts";
 import type { Records } from "../cluster/records/records.ts";
 import { memoryStore } from "../cluster/records/testing.ts";
 import { markDataFormat, readDataFormat } from "./data_format.ts";
-import { AppStore, REVISION } from "../apps/app_store.ts";
+import { AppStore, REVISION } from "../apps/store/app_store.ts";
 import { guardAgainstDowngrade } from "./downgrade_guard.ts";
-import { ImageVersionRecords } from "../apps/image_version_records.ts";
+import { ImageVersionRecords } from "../apps/versions/image_version_records.ts";
 
 type Change = (
   stores: { records: Records; store: AppStore; versions: ImageVersionRecords },

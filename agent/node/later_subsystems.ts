@@ -9,7 +9,7 @@ import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/cor
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
-import type { AppStore } from "../apps/app_store.ts";
+import type { AppStore } from "../apps/store/app_store.ts";
 import type { Apps } from "../apps/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { MAX_CONTENT_BYTES, MAX_CONTENTS } from "../../agent/apps/core/limits.ts";
 import { type ContentFile, ContentFileSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { FileAccess } from "../../agent/apps/home_node/path_contents.ts";
+import type { FileAccess } from "../../agent/apps/stored_copies/path_contents.ts";
 import { MAX_CONTENTS_BYTES } from "./limits.ts";
 
 /** Collects the file contents that are sent with an application, deduplicated by digest. */

@@ -2,7 +2,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
-import type { FileAccess } from "../../agent/apps/home_node/path_contents.ts";
+import type { FileAccess } from "../../agent/apps/stored_copies/path_contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { fileProblem, statOf } from "./local_files.ts";
 import { isLink, openPath, type ResolvedPath, resolvePath } from "../../runtime/trees/resolved_paths.ts";

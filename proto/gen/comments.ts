@@ -1069,7 +1069,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ClusterEvent.member": "A change in the node's cluster membership: \"joined\", \"left\", \"failed\", \"reaped\", \"updated\" or \"shutting\ndown\".",
   "hypercore.v1.ClusterEvent.note": "An action that the cluster took by itself, such as rescheduling a workload, stopping a duplicate\ninstance or rejecting a node's state.",
   "hypercore.v1.ClusterEvent.name": "Name of the workload or application that the event concerns, such as \"shop/web.1\" or \"shop\"; empty if\nthere is none.",
-  "hypercore.v1.CompactRevision": "The stored form of a revision that is too large for a record, because its services repeat their variables.\nSee agent/apps/changes/revision_encoding.ts.",
+  "hypercore.v1.CompactRevision": "The stored form of a revision that is too large for a record, because its services repeat their variables.\nSee agent/apps/store/revision_encoding.ts.",
   "hypercore.v1.CompactRevision.revision": "The revision, without the `env` of its templates.",
   "hypercore.v1.CompactRevision.variables": "Every distinct entry of these `env` lists, as NAME=VALUE.",
   "hypercore.v1.CompactRevision.environments": "The `env` of each template, in the order of the services. The `outdated` templates of a service follow its\nown, in the order of their workload ids.",

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
-import { LiveAppsView } from "../../agent/apps/app_controller.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
-import { BY_CLUSTER } from "../../agent/apps/home_node/token_changes.ts";
+import { LiveAppsView } from "../../agent/apps/rollout/app_controller.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { BY_CLUSTER } from "../../agent/apps/validation/token_changes.ts";
 import { AppsCore } from "../../agent/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { MAX_CONTENT_BYTES } from "../../agent/apps/core/limits.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";

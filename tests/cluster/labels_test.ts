@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { ANN } from "../../agent/proxy/testing/users.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
 import { copiedVariables } from "../../agent/spec/docker/routing_variables.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readDataFormat } from "../../agent/node/data_format.ts";
 import { failoverGroups } from "../../agent/operations/offsite/saved_mirroring.ts";
 import { formatOf, recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { MAX_DOMAINS } from "../../agent/spec/limits.ts";
 import { until } from "../support/until.ts";
 import { startNodes } from "./nodes.ts";

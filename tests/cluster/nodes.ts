@@ -8,7 +8,7 @@ import {
 } from "@connectrpc/connect";
 import { createConnectTransport } from "@connectrpc/connect-node";
 import type { Notifier } from "../../agent/operations/alerts/notifier.ts";
-import type { ImageUpdates } from "../../agent/apps/image_updates.ts";
+import type { ImageUpdates } from "../../agent/apps/versions/image_updates.ts";
 import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { DOMAIN_NETWORK } from "../../agent/network/certificates/domain_check.ts";

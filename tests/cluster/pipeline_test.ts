@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { generate } from "openapi-typescript-codegen";
 import { create } from "@bufbuild/protobuf";
-import { appService, type AppServiceOptions } from "../../agent/apps/app_service.ts";
+import { appService, type AppServiceOptions } from "../../agent/apps/service/app_service.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { DeployRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create, fromJson, type JsonObject } from "@bufbuild/protobuf";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import { TAKEOVER_MS } from "../../agent/scheduling/cron/scheduler.ts";

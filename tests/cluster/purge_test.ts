@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { AppFoldersSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { PurgeService } from "../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";

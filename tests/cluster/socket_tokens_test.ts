@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";

@@ -13,9 +13,9 @@ import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { UnfinishedPurges } from "../../agent/operations/purge/unfinished_purges.ts";
-import { AppStore, REVISION } from "../../agent/apps/app_store.ts";
-import { encodeCompact } from "../../agent/apps/changes/revision_encoding.ts";
-import { ImageVersionRecords } from "../../agent/apps/image_version_records.ts";
+import { AppStore, REVISION } from "../../agent/apps/store/app_store.ts";
+import { encodeCompact } from "../../agent/apps/store/revision_encoding.ts";
+import { ImageVersionRecords } from "../../agent/apps/versions/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import {
   DirectoryRecords,

@@ -18,8 +18,8 @@ import { parseTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/e
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { readSettings } from "../../agent/operations/settings/setting_records.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
-import { ImageVersionRecords } from "../../agent/apps/image_version_records.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { ImageVersionRecords } from "../../agent/apps/versions/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import {
   DirectoryRecords,

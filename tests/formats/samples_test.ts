@@ -21,7 +21,7 @@ import {
   parseSnapshots,
   tagOf,
 } from "../../agent/operations/offsite/snapshots.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { RepositoryStore } from "../../agent/storage/backups/repository_store.ts";
 import { VoteStore } from "../../agent/storage/volumes/vote_store.ts";

@@ -11,7 +11,7 @@ import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { copiedVariables, type RoutingVariables } from "../../spec/docker/routing_variables.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { desiredReplicas } from "../../apps/core/situation.ts";
 
 /** The properties of a container in the emulated Docker API that stay the same until the next deployment. */

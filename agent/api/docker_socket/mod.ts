@@ -22,7 +22,7 @@ import { joinedWorkload } from "../../spec/namespaces.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { NodeContext } from "../../subsystem.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { readLogs } from "../../operations/logs/mod.ts";
 import type { LogsOptions } from "../../operations/logs/types.ts";
 import { dockerApi, type DockerApiOptions, requestListener } from "./api.ts";

@@ -27,7 +27,7 @@ import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
-import { checkSpawn } from "../../apps/managed_directories/token_mounts.ts";
+import { checkSpawn } from "../../apps/validation/token_mounts.ts";
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";

@@ -4,7 +4,7 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { NodeBackups } from "../../storage/backups/mod.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../storage/volumes/volume_records.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 export interface DeletedVolumesOptions {
   nodeId: string;

@@ -11,8 +11,8 @@ import type { Backups } from "../../storage/backups/backups.ts";
 import type { RestorePoint } from "../../storage/backups/catalog.ts";
 import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
-import type { AppStore } from "../app_store.ts";
-import { notFound, refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { notFound, refusal } from "../validation/check_application.ts";
 import {
   type AppRestore,
   AppRestores,

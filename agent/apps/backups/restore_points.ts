@@ -10,12 +10,12 @@ import { type UnreachableBackup, unreachableBackups } from "../../storage/backup
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { AppStore } from "../app_store.ts";
-import type { AppVolumes, UsedVolume } from "../app_volumes.ts";
-import { refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { AppVolumes, UsedVolume } from "../volumes/app_volumes.ts";
+import { refusal } from "../validation/check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
-import type { DataImages } from "./data_images.ts";
+import type { DataImages } from "../versions/data_images.ts";
 
 /** Advice for error messages about an unreachable node. */
 export const WAY_OUT = `bring it back, or if it is gone for good, ${adviseNodeLost()}`;

@@ -3,13 +3,13 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
-import type { AppStore } from "../app_store.ts";
-import type { AppWatcher } from "../app_watcher.ts";
-import { refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { AppWatcher } from "../rollout/app_watcher.ts";
+import { refusal } from "../validation/check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
-import { POLL_MS } from "../rollout_stream.ts";
-import type { ReplicaStops } from "../replica_stops.ts";
-import type { DataImages, ReplicaImage } from "./data_images.ts";
+import { POLL_MS } from "../rollout/rollout_stream.ts";
+import type { ReplicaStops } from "../lifecycle/replica_stops.ts";
+import type { DataImages, ReplicaImage } from "../versions/data_images.ts";
 import { WAY_OUT } from "./restore_points.ts";
 
 /**

@@ -1,6 +1,6 @@
 import { namedNode, unprotectedPaths } from "../../spec/directories.ts";
 import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 interface PathSources {
   store: Pick<AppStore, "names" | "releases" | "folders">;

@@ -10,7 +10,7 @@ import type { Register } from "../../storage/volumes/core/register.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../storage/volumes/volume_records.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { outdatedProblem } from "../origins/mount_rules.ts";
 import { WAY_OUT } from "./restore_points.ts";
 import type { Scope } from "../../rpc/scope.ts";

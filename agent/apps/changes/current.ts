@@ -6,9 +6,9 @@ import type {
   Service,
   ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { notFound, notReceived, refusal } from "../check_application.ts";
+import { notFound, notReceived, refusal } from "../validation/check_application.ts";
 import { type InheritedNames, inheritedNames } from "../core/host_names.ts";
-import { runningServices } from "../merge.ts";
+import { runningServices } from "./merge.ts";
 import { survivorsOf } from "../core/releases.ts";
 import { meets, observe } from "../core/problems.ts";
 import type { AppChangesOptions } from "./types.ts";

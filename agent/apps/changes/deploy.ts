@@ -11,9 +11,9 @@ import { MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts
 import { parseBackup } from "../../spec/backup_plan.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
-import { AppCopies } from "../app_copies.ts";
+import { AppCopies } from "../volumes/app_copies.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
-import { checkProject, projectWithOrphans } from "../app_projects.ts";
+import { checkProject, projectWithOrphans } from "./app_projects.ts";
 import {
   checkApplication,
   checkImages,
@@ -21,18 +21,18 @@ import {
   checkSecrets,
   checkTakeOver,
   refusal,
-} from "../check_application.ts";
+} from "../validation/check_application.ts";
 import type { CopiesChoice } from "../../storage/mirrors/core/mirror_settings.ts";
 import { choiceAfter, type Undeclared, undeclaredOf } from "../core/copies.ts";
-import { mergeServices, orphanProblem, sideJobs } from "../merge.ts";
-import { withTakenImage } from "./take_over.ts";
-import type { ChoiceRequest } from "../image_choice.ts";
+import { mergeServices, orphanProblem, sideJobs } from "./merge.ts";
+import { withTakenImage } from "../validation/take_over.ts";
+import type { ChoiceRequest } from "../versions/image_choice.ts";
 import { ProjectGuard } from "../home_node/project_guard.ts";
-import { checkTokenSources } from "../home_node/token_changes.ts";
+import { checkTokenSources } from "../validation/token_changes.ts";
 import type { AppChangesOptions, Change, ChangeOptions, Next } from "./types.ts";
 import { activityOf, baseOf, type Current, currentOf, findService, servicesOf } from "./current.ts";
 import { ChangeApplier } from "./apply.ts";
-import { requireTranslatedRoutes } from "../translated_routes.ts";
+import { requireTranslatedRoutes } from "./translated_routes.ts";
 import { withDeployedLabelPlaces } from "./label_places.ts";
 import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.ts";
 

@@ -6,7 +6,7 @@ import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeCluster } from "../../storage/volumes/volume_copies.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 
 export interface ExternalVolumesOptions {
   volumeRecords: Pick<VolumeRecords, "holders">;

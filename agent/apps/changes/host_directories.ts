@@ -8,7 +8,7 @@ import { FEATURE_LEVEL } from "../../cluster/core/tags.ts";
 import { withHome } from "../../spec/home/project_home.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import { withPresentImages } from "../home_node/updated_images.ts";
-import { requireRoot } from "../home_node/token_changes.ts";
+import { requireRoot } from "../validation/token_changes.ts";
 import { homeNodeAt } from "../home_node/home_choice.ts";
 import type { AppChangesOptions, ChangeOptions } from "./types.ts";
 import { currentOf, servicesOf } from "./current.ts";

@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allLabels, reliesOnLabels } from "../../spec/labels.ts";
 import { copiedVariables } from "../../spec/docker/routing_variables.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 /** Maximum number of applications that a warning names. */
 const MAX_NAMED = 20;

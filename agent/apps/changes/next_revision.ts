@@ -11,9 +11,9 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host/host_privileges.ts";
 import { runsOnce } from "../../spec/restart_policy.ts";
-import { AppCopies } from "../app_copies.ts";
-import { projectContent } from "../app_projects.ts";
-import { refusal } from "../check_application.ts";
+import { AppCopies } from "../volumes/app_copies.ts";
+import { projectContent } from "./app_projects.ts";
+import { refusal } from "../validation/check_application.ts";
 import { isSameCopies } from "../core/copies.ts";
 import type { LiveNode } from "../core/global_services.ts";
 import { type InheritedNames, withHostnames } from "../core/host_names.ts";
@@ -23,13 +23,13 @@ import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts
 import { isSameBackups, withBackups } from "../core/service_groups.ts";
 import { desiredReplicas } from "../core/situation.ts";
 import { isLeftStopped, isStoppedInPlace, observe } from "../core/problems.ts";
-import { type Author, checkReleases } from "../home_node/token_changes.ts";
-import { checkEntry } from "../managed_directories/token_mounts.ts";
+import { type Author, checkReleases } from "../validation/token_changes.ts";
+import { checkEntry } from "../validation/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current } from "./current.ts";
 import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
 import { checkExternalShares } from "../inventory/claims.ts";
-import { checkGrants } from "../app_grants.ts";
+import { checkGrants } from "./app_grants.ts";
 
 /** A revision with the file contents that must be stored for it. */
 export interface NextRevision {

@@ -14,9 +14,9 @@ import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { onNode } from "../core/global_services.ts";
-import { encodeCompact, encodeRevision, raisedLimitInRevision } from "./revision_encoding.ts";
+import { encodeCompact, encodeRevision, raisedLimitInRevision } from "../store/revision_encoding.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { AppChangesOptions } from "./types.ts";
 

@@ -6,7 +6,7 @@ import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
-import { decodeRevision, encodeRevision } from "./revision_encoding.ts";
+import { decodeRevision, encodeRevision } from "../store/revision_encoding.ts";
 import { requireBackupsFit, requirePartialStorable, requireStorable } from "./revision_limits.ts";
 import type { AppChangesOptions } from "./types.ts";
 

@@ -1,7 +1,7 @@
 import type { AppRevision } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
 import { MAX_REVISIONS } from "../core/limits.ts";
 import { earlierRevision } from "../core/plan.ts";
 import type { Current } from "./current.ts";

@@ -8,7 +8,7 @@ import { asBindMounts } from "../../spec/directory_volumes.ts";
 import { isSingle, serviceExpectsTraffic } from "../../spec/traffic.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { findListeners } from "../../scheduling/placement/listeners.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 export interface SingleWorkersOptions {
   nodeId: string;

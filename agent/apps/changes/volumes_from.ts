@@ -9,7 +9,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { declaredTargets } from "../../../runtime/volumes/names.ts";
 import { LOOKUP_MS } from "../../storage/images/image_platforms.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 
 interface Check {
   images: Pick<Images, "declaredVolumes">;

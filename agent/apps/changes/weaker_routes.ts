@@ -28,7 +28,7 @@ import {
 } from "../../spec/routing.ts";
 import type { Current } from "./current.ts";
 import { weakerResponses } from "./weaker_responses.ts";
-import { MissingConsent } from "./consent.ts";
+import { MissingConsent } from "../validation/consent.ts";
 
 /** Maximum number of weakened protections that an error names. The others are counted. */
 const MAX_NAMED = 10;

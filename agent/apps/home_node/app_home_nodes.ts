@@ -16,7 +16,7 @@ import type { Home } from "../../storage/volumes/home_node_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { checkoutCommand } from "../../spec/advice.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 export interface AppHomeNodesOptions {
   store: AppDirectoriesOptions["store"] & Pick<AppStore, "groupWith" | "allDirectories" | "servesWith">;

@@ -16,8 +16,8 @@ import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mir
 import { hasLiveMajority, type Register } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { mayRun, possiblePrimaries } from "../../scheduling/placement/volume_nodes.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
 
 export interface LeftVolumesOptions {
   nodeId: string;

@@ -19,10 +19,10 @@ import {
   limitsTokens,
   projectMounts,
 } from "../../spec/home/project_home.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
-import { requireRoot } from "./token_changes.ts";
-import { checkMountRole, checkMounts, isOfNode } from "../managed_directories/token_mounts.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
+import { requireRoot } from "../validation/token_changes.ts";
+import { checkMountRole, checkMounts, isOfNode } from "../validation/token_mounts.ts";
 
 export interface ProjectGuardOptions {
   nodeId: string;

@@ -17,8 +17,8 @@ import { BORROWED_VOLUMES_LEVEL, membersBelow } from "../../cluster/core/upgrade
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { MissingConsent } from "../changes/consent.ts";
-import { refusal } from "../check_application.ts";
+import { MissingConsent } from "../validation/consent.ts";
+import { refusal } from "../validation/check_application.ts";
 import { OtherUsers, type UserSources } from "./other_users.ts";
 
 const ACTION = "create the schedule";

@@ -18,9 +18,9 @@ import { requestedSecrets } from "../../cluster/secrets/requested_secrets.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
-import { variantsOf } from "../app_volumes.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
+import { variantsOf } from "../volumes/app_volumes.ts";
 
 export interface ClaimSources {
   store: Pick<AppStore, "folders" | "releases" | "revisions" | "hasRecordsForRedeploy">;

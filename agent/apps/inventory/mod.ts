@@ -33,8 +33,8 @@ import type { ManagingNode } from "../../storage/volumes/home_node_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { DirectoryRecords } from "../../scheduling/placement/directory_records.ts";
-import type { AppStore } from "../app_store.ts";
-import type { AppVolumes } from "../app_volumes.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { AppVolumes } from "../volumes/app_volumes.ts";
 import { claimsOf, type ClaimSources, convertedPathsOf } from "./claims.ts";
 import { isScheduleOf, OtherUsers, type UserSources } from "./other_users.ts";
 

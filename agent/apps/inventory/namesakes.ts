@@ -11,7 +11,7 @@ import { requestedSecrets } from "../../cluster/secrets/requested_secrets.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
 
 type Store = Pick<AppStore, "names" | "releases" | "folders">;
 

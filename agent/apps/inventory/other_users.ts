@@ -18,8 +18,8 @@ import { dataPaths, namedNode, overlaps } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
-import type { AppStore } from "../app_store.ts";
-import { variantsOf } from "../app_volumes.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { variantsOf } from "../volumes/app_volumes.ts";
 
 export interface UserSources {
   store: Pick<AppStore, "names" | "allDirectories" | "releases">;

@@ -15,9 +15,9 @@ import { MAX_DIRECTORIES, withDirectoryVolumes } from "../../spec/directory_volu
 import { overlaps } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
-import { guardsWith } from "../origins/present_data.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
+import { guardsWith } from "../core/present_data.ts";
 
 export interface AppDirectoriesOptions {
   store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision">;

@@ -4,7 +4,7 @@ import { exclusiveShares, mountedShares } from "../../spec/shares.ts";
 import type { DirectoryUse } from "../../scheduling/placement/directory_choice.ts";
 import { replicaCount } from "../core/releases.ts";
 import { tiedGroups } from "../core/service_groups.ts";
-import { sharedWrites } from "../changes/shared_writes.ts";
+import { sharedWrites } from "../validation/shared_writes.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];

@@ -10,8 +10,8 @@ import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { guardsOf } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { requireCompleteVolumes, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
-import type { AppStore } from "../app_store.ts";
-import { refusal } from "../check_application.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { refusal } from "../validation/check_application.ts";
 import { checkEditedFiles, type SeededFilesOptions, withoutUnwrittenFiles } from "./seeded_files.ts";
 import {
   outdatedProblem,

@@ -28,7 +28,7 @@ import {
   sourceChanges,
   withKeptSources,
 } from "../../spec/home/mount_sources.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { hostPathOf } from "../../spec/home/project_home.ts";
 
 /**

@@ -14,9 +14,9 @@ import {
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { entryFor, isDirectoryVolume, isSeededVolume, mountName } from "../../spec/home/mount_sources.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
-import { guardsWith, nameOf } from "./present_data.ts";
+import { guardsWith, nameOf } from "../core/present_data.ts";
 import { projectVolumeName } from "../../../runtime/volumes/generated_names.ts";
 
 /** Maximum number of alternative sources that are remembered for a mount. The newest are kept. */

@@ -12,12 +12,12 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
-import type { WorkloadCalls } from "../app_controller.ts";
+import type { WorkloadCalls } from "../rollout/app_controller.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
-import type { AppLocks } from "../app_locks.ts";
-import type { AppStore } from "../app_store.ts";
-import { checkAppName, refusal } from "../check_application.ts";
-import { checkAuthor, checkTokenSources } from "../home_node/token_changes.ts";
+import type { AppLocks } from "../store/app_locks.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { checkAppName, refusal } from "../validation/check_application.ts";
+import { checkAuthor, checkTokenSources } from "../validation/token_changes.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
 

@@ -15,7 +15,7 @@ import { CALL_WAIT_MS } from "../../scheduling/placement/offers.ts";
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { flagsFor, mountName } from "../../spec/home/mount_sources.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 export interface SeededFilesOptions {

@@ -11,17 +11,17 @@ import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isRunning } from "../../cluster/core/instances.ts";
-import type { AppChanges } from "../app_changes.ts";
-import { limitRollback, optionsOf } from "../app_service.ts";
-import type { AppStore } from "../app_store.ts";
+import type { AppChanges } from "../changes/app_changes.ts";
+import { limitRollback, optionsOf } from "../service/app_service.ts";
+import type { AppStore } from "../store/app_store.ts";
 import type { AppBackups } from "../backups/mod.ts";
-import { serviceOf } from "../changes/confirmed_stops.ts";
-import { type ChangeConsent, CONSENT_QUESTIONS, MissingConsent } from "../changes/consent.ts";
+import { serviceOf } from "../lifecycle/confirmed_stops.ts";
+import { type ChangeConsent, CONSENT_QUESTIONS, MissingConsent } from "../validation/consent.ts";
 import type { Change, ChangeOptions } from "../changes/types.ts";
 import { withDependencies } from "../core/releases.ts";
 import type { RestartStep } from "../core/restart_plan.ts";
-import type { ReplicaStops } from "../replica_stops.ts";
-import type { Restarts } from "../restarts.ts";
+import type { ReplicaStops } from "../lifecycle/replica_stops.ts";
+import type { Restarts } from "../lifecycle/restarts.ts";
 
 export interface AppPreviewsOptions {
   changes: Pick<AppChanges, "scale" | "rollback" | "revive" | "planRemoval">;

@@ -6,13 +6,13 @@ import { numberOf } from "../../cluster/core/revision_key.ts";
 import { writtenDirectories } from "../../spec/directories.ts";
 import { exclusiveShares } from "../../spec/shares.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import type { AppStore } from "../app_store.ts";
-import { variantsOf } from "../app_volumes.ts";
+import type { AppStore } from "../store/app_store.ts";
+import { variantsOf } from "../volumes/app_volumes.ts";
 import { afterRestore, type DataUse, laterRun, type Run, withUses } from "./core/image_history.ts";
 import { imageNames, imageOf, isSameImage, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
-import type { ImageVersionRecords } from "../image_version_records.ts";
-import { MissingConsent } from "../changes/consent.ts";
+import type { ImageVersionRecords } from "./image_version_records.ts";
+import { MissingConsent } from "../validation/consent.ts";
 
 export interface DataHistoryOptions {
   store: Pick<AppStore, "rollout" | "revision" | "revisions" | "desiredReleases" | "folders">;

@@ -4,9 +4,9 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { ImageRecords, NamedImage } from "../../storage/images/image_records.ts";
-import { refusal } from "../check_application.ts";
+import { refusal } from "../validation/check_application.ts";
 import { keptDigest } from "../core/image_versions.ts";
-import { ignoreFullQuota } from "../image_version_records.ts";
+import { ignoreFullQuota } from "./image_version_records.ts";
 
 /** The records of the images that clients have built or loaded. */
 export type LoadedImages = Pick<ImageRecords, "get" | "resolve" | "list" | "put">;

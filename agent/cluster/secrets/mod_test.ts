@@ -16,7 +16,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
-import { AppStore } from "../../apps/app_store.ts";
+import { AppStore } from "../../apps/store/app_store.ts";
 import type { ListedInstance } from "../core/reads.ts";
 import { secretUsers } from "../../apps/in_use.ts";
 import { memoryStore } from "../records/testing.ts";

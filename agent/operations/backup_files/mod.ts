@@ -17,7 +17,7 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { clientApi, OWN_DATA } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";

@@ -4,8 +4,8 @@ import { posix } from "node:path";
 import type { ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isWithin, ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Principal } from "../../rpc/principal.ts";
-import type { AppStore } from "../../apps/app_store.ts";
-import { checkMountRole } from "../../apps/managed_directories/token_mounts.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
+import { checkMountRole } from "../../apps/validation/token_mounts.ts";
 import { nearest } from "../../spec/directory_volumes.ts";
 import { checkVolumeRole } from "../../storage/volumes/managed_directory_access.ts";
 

@@ -25,8 +25,8 @@ import {
   homeNodeFindings,
   keptDataFinding,
 } from "./core/home_node_findings.ts";
-import type { AppStates } from "../../apps/app_states.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStates } from "../../apps/status/app_states.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import { OldResticError } from "../../storage/backups/restic_version.ts";
 import type { ContainerTrial } from "../trial/mod.ts";

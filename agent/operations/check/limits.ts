@@ -3,7 +3,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { MAX_APPLICATIONS } from "../../apps/core/limits.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";

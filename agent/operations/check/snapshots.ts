@@ -10,7 +10,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { declaredCopies } from "../../apps/core/copies.ts";
 import { desiredReplicas } from "../../apps/core/situation.ts";
 import { shareData } from "../../apps/core/start_plan.ts";

@@ -18,7 +18,7 @@ import { hasEnded } from "../../cluster/core/instances.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import { baseOf, currentOf, required } from "../../apps/changes/current.ts";
 import { rollbackTarget } from "../../apps/changes/rollback_target.ts";
-import { checkAppName } from "../../apps/check_application.ts";
+import { checkAppName } from "../../apps/validation/check_application.ts";
 import { changesTemplate } from "../../apps/core/releases.ts";
 import type { Apps } from "../../apps/mod.ts";
 import { namedNode } from "../../spec/directories.ts";

@@ -18,8 +18,8 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { allowedDirectory, missingEntries } from "../../../runtime/volumes/node_paths.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { type AppStore, DIRECTORIES } from "../../apps/app_store.ts";
-import { checkAppName } from "../../apps/check_application.ts";
+import { type AppStore, DIRECTORIES } from "../../apps/store/app_store.ts";
+import { checkAppName } from "../../apps/validation/check_application.ts";
 import { clusterGrants } from "../../spec/grants.ts";
 import { nodeGrants } from "../../spec/host/host_privileges.ts";
 import { listedName, owningApplication } from "../../spec/replica_name.ts";

@@ -10,7 +10,7 @@ import { callerOf } from "../../cluster/peer/mod.ts";
 import { changes, clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
-import { requireRoot } from "../../apps/home_node/token_changes.ts";
+import { requireRoot } from "../../apps/validation/token_changes.ts";
 import { ApplicationGrants, type ApplicationGrantsOptions, type Call } from "./application_grants.ts";
 import { LocalGrants, type LocalGrantsOptions } from "./local_grants.ts";
 

@@ -10,7 +10,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type ClientApi, clientApi } from "../../rpc/access.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules, type Scope } from "../../rpc/scope.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { MAX_EVENT_LEAD_MS, MAX_HISTORY_AGE_MS } from "./core/limits.ts";
 import { isOfPredecessor } from "./core/observation.ts";
 import { clusterEvent, eventsOf, incidentsOf, withoutReason } from "./core/past_events.ts";

@@ -4,7 +4,7 @@ import { isHealthy, servesUnchecked } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
 import { lastComplete } from "../../apps/core/partial_revision.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { usesHttp } from "../../spec/routing.ts";
 import { hasReason } from "../../spec/state_reasons.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";

@@ -4,7 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { type ClusterEventInit, SHUTDOWN_EVENT } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { HEARTBEAT_MS, MAX_UNNOTICED_MS } from "../../cluster/core/limits.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { awaitsState, isAboutNode } from "./core/observation.ts";
 import { storedEvent } from "./core/past_events.ts";
 import { IncidentTracker } from "./core/tracker.ts";

@@ -6,7 +6,7 @@
 
 import { applicationOf } from "../../../runtime/contract/logs.ts";
 import type { ContainerEngine, ContainerLog } from "../../../runtime/engine.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 
 /**

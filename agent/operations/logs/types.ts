@@ -8,7 +8,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ScheduleNames } from "../../cluster/state/scheduled_runs.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import type { LogSearch } from "../../calls/log_search.ts";
 import type { LocalWorkloads } from "../../calls/workload_service.ts";
 

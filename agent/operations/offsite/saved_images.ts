@@ -3,7 +3,7 @@ import type { SavedImage } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { openRoot } from "../../../runtime/trees/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { imageKeyOf, type ImageRecords, versionName } from "../../storage/images/image_records.ts";

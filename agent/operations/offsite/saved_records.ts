@@ -15,11 +15,11 @@ import { INITIAL_OFFSITE_FORMAT, RAISED_LIMITS_OFFSITE_FORMAT } from "../../../r
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
-import { raisedLimitInRevision } from "../../apps/changes/revision_encoding.ts";
-import { applicationAddresses } from "../../apps/check_application.ts";
-import { BY_CLUSTER } from "../../apps/home_node/token_changes.ts";
+import { raisedLimitInRevision } from "../../apps/store/revision_encoding.ts";
+import { applicationAddresses } from "../../apps/validation/check_application.ts";
+import { BY_CLUSTER } from "../../apps/validation/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
-import { type AppStore, REVISION } from "../../apps/app_store.ts";
+import { type AppStore, REVISION } from "../../apps/store/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";

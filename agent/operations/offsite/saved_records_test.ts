@@ -15,7 +15,7 @@ import { derivedKeys } from "../../cluster/records/sealing.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { revisionKey } from "../../cluster/core/revision_key.ts";
 import { TAG } from "../../cluster/core/tags.ts";
-import { AppStore } from "../../apps/app_store.ts";
+import { AppStore } from "../../apps/store/app_store.ts";
 import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import { tcpPort } from "../../spec/ports.ts";
 import { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";

@@ -14,7 +14,7 @@ import { isDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { backUpConsistently, type BackupNode } from "../../storage/backups/consistent_backup.ts";
 import { type Participant, takePart } from "../../storage/backups/lockstep.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";

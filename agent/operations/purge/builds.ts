@@ -3,8 +3,8 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isBuilt, parseReference, repositoryOf } from "../../../runtime/image/reference.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import type { AppStore } from "../../apps/app_store.ts";
-import { variantsOf } from "../../apps/app_volumes.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
+import { variantsOf } from "../../apps/volumes/app_volumes.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 import { owningApplication } from "../../spec/replica_name.ts";

@@ -3,7 +3,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { minorityReason } from "../../cluster/core/rank.ts";
 import type { ClusterConfig } from "../../config.ts";
-import { refusal } from "../../apps/check_application.ts";
+import { refusal } from "../../apps/validation/check_application.ts";
 
 /** Timeout for fetching the latest records from all live members before a purge, in milliseconds. */
 const FETCH_MS = 15_000;

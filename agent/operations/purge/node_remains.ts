@@ -6,7 +6,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/core/upgrades.ts";
-import type { AppStore } from "../../apps/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
 import { ownersOfWorkload } from "../../apps/inventory/namesakes.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";

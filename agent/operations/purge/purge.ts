@@ -14,7 +14,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
-import { checkAppName, refusal } from "../../apps/check_application.ts";
+import { checkAppName, refusal } from "../../apps/validation/check_application.ts";
 import { isScheduleOf } from "../../apps/inventory/other_users.ts";
 import type { Apps } from "../../apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";

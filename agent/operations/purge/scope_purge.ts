@@ -12,7 +12,7 @@ import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.t
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
-import { refusal } from "../../apps/check_application.ts";
+import { refusal } from "../../apps/validation/check_application.ts";
 import type { Apps } from "../../apps/mod.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
 import { hasScopeSyntax, scopeKey } from "../../spec/scope_names.ts";

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { type ContentFile, ContentFileSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseInteger } from "../../parse/values.ts";
 import { printable } from "../../output/mod.ts";
-import { accessOf, type FileAccess } from "../../../agent/apps/home_node/path_contents.ts";
+import { accessOf, type FileAccess } from "../../../agent/apps/stored_copies/path_contents.ts";
 import { externalName } from "./external.ts";
 import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { fileProblem } from "../local_files.ts";

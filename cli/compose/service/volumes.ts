@@ -2,7 +2,7 @@ import { join, relative } from "node:path";
 import { isPublicPath } from "../../../agent/spec/mounts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
-import { accessOf } from "../../../agent/apps/home_node/path_contents.ts";
+import { accessOf } from "../../../agent/apps/stored_copies/path_contents.ts";
 import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { fileProblem, statOf } from "../local_files.ts";
 import { openPath, resolvePath } from "../../../runtime/trees/resolved_paths.ts";

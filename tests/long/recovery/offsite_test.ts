@@ -6,7 +6,7 @@ import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { dataFiles, startTarget, type TestTarget } from "../../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 import { FIRST_BACKUP_MS } from "../../../agent/storage/backups/limits.ts";
-import { AppStore } from "../../../agent/apps/app_store.ts";
+import { AppStore } from "../../../agent/apps/store/app_store.ts";
 import { CertificateRecords } from "../../../agent/network/certificates/certificate_records.ts";
 import { TargetRepository } from "../../../agent/operations/offsite/target_repository.ts";
 import { Restic } from "../../../agent/storage/backups/restic.ts";

@@ -34,7 +34,7 @@ import { grantConsent } from "../consent/mod.ts";
 import { consentParagraph, reviewConsent } from "../consent/review.ts";
 import { allowedLinks } from "../../../current_project/stored_consent.ts";
 import { Writers } from "../consent/writers.ts";
-import { smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
+import { smallContent } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import { inspectReplicas, requireMounted, staleMountsOf } from "../mounts/replaced.ts";
 import type { Selection } from "./targets.ts";
 

@@ -16,7 +16,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf, isDeployed } from "./binds.ts";
-import { smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
+import { smallContent } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
 import { nodePathOf } from "./path_access.ts";

@@ -19,7 +19,7 @@ import type { ComposeApplication, ExternalAccess } from "../../../compose/types.
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
-import { hasFiles, smallContent } from "../../../../agent/apps/home_node/path_contents.ts";
+import { hasFiles, smallContent } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import type { PathMount, PathRow } from "./decide.ts";
 import type { SeededPath } from "./seeded.ts";
 import { describeImage, type SentImage } from "./sent_image.ts";

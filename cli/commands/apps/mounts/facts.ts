@@ -24,7 +24,7 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
-import { entriesAt, isSmall } from "../../../../agent/apps/home_node/path_contents.ts";
+import { entriesAt, isSmall } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
 import { excludedDirectories, includedDirectories } from "./exclusions.ts";
 import { rootAccess } from "../deployment/root.ts";

@@ -16,7 +16,7 @@ import type { Interrupt } from "../../../interrupt.ts";
 import { pack } from "../../../file_transfer/local_tar.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { digestOfFiles } from "../../../../agent/apps/home_node/path_contents.ts";
+import { digestOfFiles } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 
 /** A project directory or large file, and the volume that is seeded from it. */

@@ -10,7 +10,7 @@ import { tarOf } from "../../../../runtime/lib/tar_writer.ts";
 import { nextTurn } from "../../../../runtime/lib/async.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";
-import { archiveOf, entriesAt } from "../../../../agent/apps/home_node/path_contents.ts";
+import { archiveOf, entriesAt } from "../../../../agent/apps/stored_copies/path_contents.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";
 /** Amount of data after which signals and connections get a turn, in bytes. Small files are read synchronously. */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { WHOLE_FILE_BYTES } from "../../../../agent/apps/home_node/path_contents.ts";
+import { WHOLE_FILE_BYTES } from "../../../../agent/apps/stored_copies/path_contents.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { Interrupt } from "../../../interrupt.ts";

@@ -1,4 +1,4 @@
-import { type ChangeConsent, CONSENT_QUESTIONS } from "../../../../agent/apps/changes/consent.ts";
+import { type ChangeConsent, CONSENT_QUESTIONS } from "../../../../agent/apps/validation/consent.ts";
 import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";

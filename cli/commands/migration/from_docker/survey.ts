@@ -27,7 +27,7 @@ import {
 import { findUnmountedFiles } from "./unmounted_files.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
-import { entriesAt } from "../../../../agent/apps/home_node/path_contents.ts";
+import { entriesAt } from "../../../../agent/apps/stored_copies/path_contents.ts";
 
 /** The local Docker engine with its current state, and one of its projects. */
 export interface FoundDocker extends Pick<MigrationSource, "docker" | "project"> {

@@ -16,7 +16,7 @@ export const file_hypercore_v1_compact_revision: GenFile = /*@__PURE__*/
 
 /**
  * The stored form of a revision that is too large for a record, because its services repeat their variables.
- * See agent/apps/changes/revision_encoding.ts.
+ * See agent/apps/store/revision_encoding.ts.
  *
  * @generated from message hypercore.v1.CompactRevision
  */

@@ -14,7 +14,7 @@ export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
 
 /**
  * The files from which a client has created an application. Nodes only store these files; see
- * agent/apps/app_projects.ts.
+ * agent/apps/changes/app_projects.ts.
  *
  * @generated from message hypercore.v1.Project
  */

@@ -1,0 +1,80 @@
+/** Checks and changes the cluster-wide grants of applications; see agent/spec/grants.ts. */
+
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ChangeGrantsRequest } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { entryFor, isClusterGrant, splitEntry } from "../../../runtime/access/allowlist.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { requireUpgraded } from "../../cluster/core/upgrades.ts";
+import { clusterGrants, requireClusterGrants } from "../../spec/grants.ts";
+import type { AppLocks } from "../store/app_locks.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { ChangeOptions } from "./types.ts";
+import { refusal } from "../validation/check_application.ts";
+import { requireRoot } from "../validation/token_changes.ts";
+
+/** Maximum number of cluster-wide grants of one application. */
+export const MAX_GRANTS = 256;
+
+export interface GrantsContext {
+  nodeId: string;
+  store: Pick<AppStore, "folders" | "allDirectories" | "putDirectories">;
+  core: Pick<ClusterCore, "nodes" | "isMember">;
+  locks: Pick<AppLocks, "take">;
+}
+
+/**
+ * Throws `precondition` if a service needs a cluster-wide grant (a permission, such as for a host path) that
+ * its application lacks, or that a member's release does not support. `pending` lists grants that count as
+ * given; see `DeployRequest.pending_grants`.
+ */
+export function checkGrants(
+  template: VmSpawnRequest,
+  { store, core, application, action, pending = [] }: Pick<GrantsContext, "store" | "core"> & {
+    application: string;
+    action: string;
+    pending?: readonly string[];
+  },
+): void {
+  const [grant] = clusterGrants(template);
+  if (grant === undefined) return;
+  requireUpgraded(core, { action, feature: `"${grant}"` });
+  requireClusterGrants(template, {
+    application,
+    granted: [...store.folders(application).grants, ...pending],
+  });
+}
+
+/**
+ * Adds or removes applications' permissions to use the Docker socket or a network share. Only root may do
+ * this. Returns the resulting grants of all applications, as allowlist entries. Implements
+ * `AppService.ChangeGrants`.
+ */
+export async function changeGrants(
+  { added, removed }: Pick<ChangeGrantsRequest, "added" | "removed">,
+  { store, core, locks, nodeId, ...options }: GrantsContext & ChangeOptions,
+): Promise<string[]> {
+  const action = "change the grants";
+  requireRoot(options.client, action);
+  const entries = [...added, ...removed].map(splitEntry);
+  if (entries.some(({ application, what }) => application === undefined || !isClusterGrant(what))) {
+    throw refusal(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
+  }
+  if (added.length > 0) requireUpgraded(core, { action, feature: `"${splitEntry(added[0]).what}"` });
+  for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
+    const lock = await locks.take(name, { action, ...options });
+    try {
+      const before = store.folders(name);
+      const grants = [...new Set([...before.grants, ...own.map(({ what }) => what)])]
+        .filter((grant) => !removed.includes(entryFor(name, grant))).sort();
+      if (grants.length > MAX_GRANTS) {
+        const remedy = 'withdraw unused ones with "hypercore node disallow"';
+        throw refusal(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
+      }
+      await store.putDirectories(name, { ...before, grants });
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+  return [...store.allDirectories()]
+    .flatMap(([name, { grants }]) => grants.map((grant) => entryFor(name, grant))).sort();
+}

@@ -1,0 +1,258 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  JobSchema,
+  type VmSpawnRequest,
+  type VmSpawnResponse,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Application,
+  type Service,
+  type ServiceRelease,
+  ServiceReleaseSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import type { ListedInstance } from "../../cluster/core/reads.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { Placer } from "../../scheduling/placement/placer.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
+import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
+import { mountName } from "../../spec/home/mount_sources.ts";
+import { requireNoExpiryTime } from "../../spec/ttl.ts";
+import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.ts";
+import { withDeployedLabelPlaces } from "../changes/label_places.ts";
+import type { ChangeOptions } from "../changes/types.ts";
+import { contentKeyAfter, withKeyedNames } from "../changes/content_names.ts";
+import type { WorkloadCalls } from "../rollout/app_controller.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
+import type { AppLocks } from "../store/app_locks.ts";
+import type { AppStore } from "../store/app_store.ts";
+import {
+  checkApplication,
+  checkImages,
+  checkSecrets,
+  notFound,
+  notReceived,
+  refusal,
+} from "../validation/check_application.ts";
+import { type ExternalVolumesOptions, requireExternalVolumes } from "../changes/external_volumes.ts";
+import { withCopies } from "../core/copies.ts";
+import { desiredReplicas } from "../core/situation.ts";
+import type { ImageChoice } from "../versions/image_choice.ts";
+import type { DataGuard, Guarded } from "../origins/mod.ts";
+import type { LeftVolumes } from "../home_node/left_volumes.ts";
+import { nameOf } from "../core/present_data.ts";
+import { ProjectGuard } from "../home_node/project_guard.ts";
+import { checkAuthor, checkTokenSources } from "../validation/token_changes.ts";
+import { jobName } from "../../spec/replica_name.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { withHomeTies } from "../home_node/staying_services.ts";
+import type { DataHistory } from "../versions/data_history.ts";
+import { type ScopeLimits, workloadDemand } from "../../scheduling/placement/scope_limits.ts";
+import { checkGrants } from "../changes/app_grants.ts";
+
+export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
+  nodeId: string;
+  nodeName: string;
+  store: AppStore;
+  volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
+  locks: Pick<AppLocks, "take">;
+  dataGuard: Pick<DataGuard, "check">;
+  core: Pick<ClusterCore, "replicas" | "list" | "nodes" | "isMember">;
+  calls: Pick<WorkloadCalls, "stopReplica">;
+  states: Pick<Cluster["states"], "catchUp">;
+  placer: Pick<Placer, "place">;
+  limits: Pick<ScopeLimits, "check" | "reserve">;
+  imageChoice: Pick<ImageChoice, "choose">;
+  dataHistory: Pick<DataHistory, "check">;
+  leftVolumes: Pick<LeftVolumes, "find" | "bring">;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  newId: () => string;
+}
+
+/**
+ * Starts the jobs of `run SERVICE`. A job is a workload that has a service's settings and data, but is not
+ * one of its replicas.
+ */
+export class ServiceJobs {
+  readonly #options: ServiceJobsOptions;
+
+  constructor(options: ServiceJobsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Starts a job for the single service in `application`, which is validated like a deployment. Throws
+   * `not-found` if the application has not been deployed.
+   */
+  async run(
+    application: Application,
+    { isTemporary, isDetached, ...options }: ChangeOptions & { isTemporary: boolean; isDetached?: boolean },
+  ): Promise<VmSpawnResponse> {
+    const { store, core, states, placer, imageChoice, leftVolumes, workloadSecrets, newId } = this.#options;
+    const { name } = application;
+    const action = `run a service of "${name.slice(0, 64)}"`;
+    if (application.services.length !== 1) {
+      throw refusal(action, "invalid", "exactly one service must be given");
+    }
+    const record = store.record(name);
+    if (record === undefined || record.isRemoving) throw notFound(name);
+    const key = store.rollout(name)?.value.serving || record.revision;
+    const revision = store.revision(name, key);
+    if (revision === undefined) throw notReceived(action, key);
+    const [given] = application.services;
+    const releases = revision.services;
+    const before = releases.map(({ service }) => service!);
+    // Remove the job's time to live, so that its other settings can be validated like those of a service.
+    // Services may not have a time to live.
+    const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
+    checkApplication({
+      ...application,
+      services: [...before.filter((each) => each.name !== given.name), lasting],
+    }, action);
+    checkImages(application, action);
+    checkGrants(given.template!, { store, core, application: name, action });
+    checkTokenSources(application.sources, { client: options.client, action });
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
+    const guarded = await this.#guard(application, { ...options, action });
+    const keyed = withKeyedNames({ ...application, services: guarded.services }, {
+      application: name,
+      key: contentKeyAfter(revision),
+    });
+    const { services: [service], warnings } = await imageChoice.choose(name, {
+      ...options,
+      action,
+      services: keyed.services,
+      before,
+      policyOf: ({ pullPolicy }) => pullPolicy,
+    });
+    const id = newId();
+    const job = create(ServiceReleaseSchema, { service, replicaIds: [id] });
+    warnings.push(...this.#options.dataHistory.check(name, [job], { ...options, action }));
+    await store.addContents(name, keyed.contents);
+    const tied = withHomeTies([service], this.#options.volumeRecords.homes.assigned(name));
+    const [mirrored] = withCopies(tied, {
+      copies: revision.copies ?? 0,
+      minCopies: revision.minCopies,
+      earlier: [],
+      volumesOf: () => undefined,
+    });
+    const labelled = withDeployedLabelPlaces(mirrored, {
+      before: before.find((each) => each.name === given.name),
+      isRecreated: false,
+      areLabelsSealed: membersBelow(core, SEALED_LABELS_LEVEL).length === 0,
+    });
+    const request = jobRequest(asFirstReplica(labelled, releases), {
+      id,
+      application: name,
+      isTemporary,
+      isDetached,
+      replicas: core.replicas(name),
+    });
+    const demand = { ...workloadDemand(request, action), started: [given] };
+    this.#options.limits.check(demand);
+    const release = create(ServiceReleaseSchema, { service: mirrored, replicaIds: [id] });
+    for (const group of leftVolumes.find(name, [release], action)) {
+      await leftVolumes.bring(group, { ...options, action });
+    }
+    await using _reserved = await this.#options.limits.reserve(demand, options.signal);
+    const { nodeId, response } = await placer.place(request, { ...options, id });
+    if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
+    return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };
+  }
+
+  /**
+   * Checks the job's mounts, and records which volumes the job is the first to write to. A choice of the user
+   * to keep or switch a mount's source (`--mount-data`) applies only to this job.
+   */
+  async #guard(
+    asked: Application,
+    options: ChangeOptions & { action: string },
+  ): Promise<Guarded> {
+    const { name: application, services: given, sources = create(MountSourcesSchema) } = asked;
+    const projects = new ProjectGuard(this.#options);
+    const { store, locks, dataGuard, nodeId } = this.#options;
+    const { action, scope, signal } = options;
+    const lock = await locks.take(application, options);
+    try {
+      const folders = new AppDirectories(this.#options).of(application);
+      // Check here that the client may define this application's services. A job defines a service too, but
+      // does not go through `putRecord`, which normally checks that.
+      checkAuthor(application, { store, client: options.client, action, definesServices: true });
+      projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
+      const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));
+      await requireExternalVolumes(services, { ...this.#options, action });
+      const guarded = await dataGuard.check(
+        { application, services, sources, folders, action, scope },
+        signal,
+      );
+      const next = projects.afterJob(asked, { ...options, ...guarded });
+      // Store only the mounts that belong to the application's services. Leave out those that the job's
+      // command-line flags add for this one run.
+      const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
+      const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
+      if (sources.choices.length === 0) await store.putDirectories(application, { ...next, mounts });
+      return guarded;
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  /** Removes all jobs of an application, including running ones. */
+  async removeAll(application: string, { by }: ChangeOptions): Promise<void> {
+    const { core, calls } = this.#options;
+    const jobs = core.list().filter(({ workload }) =>
+      workload.sourceRequest?.job?.application === application
+    );
+    await Promise.all(jobs.map(({ workload }) => calls.stopReplica(workload.id, { by })));
+  }
+}
+
+/**
+ * Returns a service with its template filled in as for the service's first replica. The template then names
+ * the network namespace to join and, for a global service, the first replica's node and volumes.
+ */
+function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
+  const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};
+  const own = create(ServiceReleaseSchema, { service, nodes, replicaIds: [""] });
+  return desiredReplicas({ services: [own, ...releases] })[0].release.service!;
+}
+
+/**
+ * Returns the spawn request for a job of a service. The job receives none of the service's traffic, and runs
+ * on the node that has the service's bind-mounted host directories.
+ */
+function jobRequest(
+  service: Service,
+  { id, application, isTemporary, isDetached, replicas }: {
+    id: string;
+    application: string;
+    isTemporary: boolean;
+    isDetached?: boolean;
+    replicas: readonly ListedInstance[];
+  },
+): VmSpawnRequest {
+  const template = service.template!;
+  const sharer = replicas.find(({ workload }) =>
+    commonDirectory(pinnedDirectories(template), pinnedDirectories(workload.sourceRequest!)) !== undefined
+  );
+  return {
+    ...requireNoExpiryTime(template),
+    name: jobName({ application, service: service.name }, id),
+    job: create(JobSchema, { attached: !isDetached, temporary: isTemporary, application }),
+    node: template.node || (sharer?.nodeId ?? ""),
+    restart: "no",
+    ports: {},
+    ownPorts: [],
+    http2Ports: [],
+    publish: [],
+    domains: [],
+    routing: undefined,
+    aliases: [],
+    sleepAfterMs: 0,
+    onePerNode: false,
+    health: undefined,
+    backup: undefined,
+  };
+}

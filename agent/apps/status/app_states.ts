@@ -1,0 +1,382 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppRecord,
+  type AppRevision,
+  type AppRollout,
+  type AppState,
+  AppStateSchema,
+  type RevisionState,
+  RevisionStateSchema,
+  type RolloutOutcome,
+  type ServiceRelease,
+  type ServiceState,
+  ServiceStateSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { isRunning } from "../../cluster/core/instances.ts";
+import { reportedInstance } from "../../cluster/core/reported_instance.ts";
+import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
+import { serviceLabel } from "../../cluster/core/routing/service_plan.ts";
+import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
+import { pinnedDirectories } from "../../spec/directories.ts";
+import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { privateUrlPort } from "../../spec/routing.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { pendingMoveSentences } from "../../cluster/core/pending_move_text.ts";
+import type { PublishedMapping } from "../../spec/ports.ts";
+import { copiesOf, isMirrored, mirrorState } from "../../storage/volumes/core/mirroring.ts";
+import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { publishedUrl } from "../../workloads/routes.ts";
+import type { AppStore, StoredRevision } from "../store/app_store.ts";
+import { variantsOf } from "../volumes/app_volumes.ts";
+import { specOf } from "../validation/check_application.ts";
+import { Downtimes } from "../core/downtimes.ts";
+import { changesBetween } from "../core/plan.ts";
+import { replicaCount } from "../core/releases.ts";
+import {
+  isStoppedInPlace,
+  observe,
+  type Observed,
+  type Problem,
+  PROBLEMS,
+  problemsOf,
+  unavailableIds,
+} from "../core/problems.ts";
+import type { ImageChoice } from "../versions/image_choice.ts";
+import { keptText, type KeptTextSources } from "./kept_text.ts";
+
+export interface AppStatesOptions extends Pick<KeptTextSources, "hasBackups"> {
+  store: AppStore;
+  core: Pick<ClusterCore, "replicas" | "nodes">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "get">;
+  urls: AppUrls;
+  imageChoice: Pick<ImageChoice, "newerImage">;
+}
+
+/** Provides the state of applications for the API, based on this node's records and view of the cluster. */
+export class AppStates {
+  readonly #options: AppStatesOptions;
+  readonly #downtimes = new Downtimes();
+
+  constructor(options: AppStatesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the application with this name and its revisions, or an empty list if it does not exist. If
+   * `application` is empty, returns all applications without their revisions, ordered by name. Computing URLs
+   * is the slowest part; set `hasUrls` to false to skip it.
+   */
+  list(application: string, { hasUrls = true } = {}): AppState[] {
+    const { store, core } = this.#options;
+    // Which nodes are reachable. Computed lazily, because computing it lists all nodes, and only mirrored
+    // volumes need it.
+    let known: NodeReach | undefined;
+    const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
+    if (application === "") {
+      return [...store.names].sort().flatMap((name) => this.#state(name, { reach, hasUrls }) ?? []);
+    }
+    const state = this.#state(application, { reach, hasUrls });
+    if (state === undefined) return [];
+    return [{ ...state, revisions: this.#revisions(application) }];
+  }
+
+  /**
+   * Returns the services that have been down for longer than an update should take. Must be called after each
+   * change of an application.
+   */
+  trackDowntimes(name: string): Problem[] {
+    const { store, core } = this.#options;
+    const rollout = store.rollout(name)?.value;
+    return this.#downtimes.observe(name, {
+      services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
+      observed: observe(core.replicas(name).map(reportedInstance), rollout),
+      stoppedForUpdate: rollout?.phase === "rolling"
+        ? store.revision(name, rollout.revision)?.stoppedServices
+        : [],
+      nowMs: performance.now(),
+    });
+  }
+
+  #state(name: string, { reach, hasUrls }: { reach: NodeReach; hasUrls: boolean }): AppState | undefined {
+    const { store, core, urls } = this.#options;
+    const record = store.record(name);
+    if (record === undefined) return undefined;
+    const rollout = store.rollout(name)?.value;
+    const shown = store.revision(name, rollout?.serving || record.revision);
+    const instances = core.replicas(name).map(reportedInstance);
+    const observed = observe(instances, rollout);
+    const services = (shown?.services ?? []).map((release) => ({
+      ...this.#service(release, { observed, reach }),
+      renewedVolumes: this.#renewedVolumes(name, release),
+      newerImage: this.#options.imageChoice.newerImage(name, release.service!),
+    }));
+    // If the revision to show is missing, report the application as "rolling out". Records arrive in any
+    // order, so this node may learn that a rollout has finished before it has received the revision.
+    const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
+    const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
+    const problems = status === undefined ? problemsOf(shown?.services ?? [], observed) : lasting;
+    return create(AppStateSchema, {
+      name,
+      revision: BigInt(numberOf(rollout?.serving ?? "")),
+      status: status ?? PROBLEMS.find((worst) => problems.some(({ status }) => status === worst)) ??
+        activityOf(services, observed),
+      troubles: problems.map(({ text }) => text),
+      problem: rollout?.phase === "failed" ? rollout.problem + keptText(name, this.#options) : "",
+      services,
+      ...hasUrls && urls.withPrivate(name),
+      copies: shown?.copies,
+      minCopies: shown?.minCopies,
+      pendingMoves: pendingMoveSentences(instances),
+    });
+  }
+
+  #service(
+    { service, replicaIds }: ServiceRelease,
+    { observed, reach }: { observed: Observed; reach: NodeReach },
+  ): ServiceState {
+    const template = service!.template!;
+    const { instances } = observed;
+    // Also read the volumes from the running replicas' spawn requests. These include the volumes that the
+    // image declares, which the service's template lacks (see `SlotVolumes`).
+    const requests = replicaIds.map((id) => instances.get(id)?.workload.sourceRequest);
+    const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
+    const primaries = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
+    const nodes = [...new Set(replicaIds.flatMap((id) => instances.get(id)?.nodeName ?? []))].join(" and ");
+    const directories = nodes === "" ? [] : pinnedDirectories(template).map((path) => [path, nodes]);
+    return create(ServiceStateSchema, {
+      name: service!.name,
+      image: template.imageRef,
+      replicas: replicaIds.length,
+      ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
+      stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
+      sleeping: replicaIds.filter((id) => instances.get(id)?.workload.status === "sleeping").length,
+      workloadIds: replicaIds,
+      hasPrivateUrl: privateUrlPort(template) !== undefined && !this.#options.urls.arePublic,
+      volumes: Object.fromEntries([
+        ...primaries.map(({ name, nodeName }) => [name, nodeName]),
+        ...directories,
+      ]),
+      copies: Object.fromEntries(
+        primaries.map(({ id, name }) => [name, this.#copiesOf(id, reach)]).filter(([, text]) => text !== ""),
+      ),
+      restoredAtMs: Object.fromEntries(
+        primaries.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
+          each,
+        ) => [each.name, BigInt(each.restoredAtMs)]),
+      ),
+    });
+  }
+
+  /**
+   * Returns the names of a service's existing anonymous volumes that are mounted inside its bind mounts, for
+   * `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes.
+   */
+  #renewedVolumes(application: string, release: ServiceRelease): string[] {
+    const targets = nestedAnonymousTargets(release.service!, application);
+    if (targets.length === 0) return [];
+    return variantsOf(release).flatMap(({ template }) => template!.mounts)
+      .filter(({ target }) => targets.includes(target)).map(({ source }) => source)
+      .filter((name) => this.#options.volumeRecords.holders(name).length > 0);
+  }
+
+  /** Describes the copies of a mirrored volume. Returns "" if the volume is not mirrored. */
+  #copiesOf(volumeId: string, reach: NodeReach): string {
+    const register = this.#options.volumeRecords.get(volumeId);
+    if (register === undefined || !isMirrored(register)) return "";
+    return copiesOf(register)
+      .map((copy) => `${copy.nodeName} ${mirrorState(copy, { register, reach })}`)
+      .join(", ");
+  }
+
+  #revisions(name: string): RevisionState[] {
+    const { store } = this.#options;
+    const revisions = store.revisions(name).filter(({ key }) => !isPartial(key));
+    const rollout = store.rollout(name)?.value;
+    const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
+    const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
+    const problems = new Map(rollout?.failures.map(({ revision, problem }) => [revision, problem]));
+    return revisions.map(({ key, value }) => {
+      const problem = problems.get(key) ?? "";
+      // Skip failed revisions. They were rolled back, so a revision's changes are relative to the last
+      // predecessor that did not fail.
+      const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
+      const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
+      const failure = numberOf(key) === numberOf(rollout?.serving ?? "") && isPartial(rollout!.serving)
+        ? "partly serving"
+        : "failed";
+      const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : failure;
+      return revisionState(value, {
+        before: byKey.get(previous ?? value.previous),
+        status: rollout?.serving === key
+          ? "serving"
+          : rollout?.revision === key && problem === ""
+          ? "rolling out"
+          : earlier,
+        problem,
+      });
+    });
+  }
+}
+
+/** Returns the status of an application that has no problems: "running", "sleeping", "partly stopped" or "stopped". */
+function activityOf(services: readonly ServiceState[], observed: Observed): string {
+  const active = services.flatMap(({ workloadIds }) => workloadIds)
+    .flatMap((id) => observed.instances.get(id)?.workload ?? []).filter(isRunning);
+  if (services.some(({ stopped }) => stopped > 0)) return active.length > 0 ? "partly stopped" : "stopped";
+  return active.length > 0 && active.every(({ status }) => status === "sleeping") ? "sleeping" : "running";
+}
+
+/**
+ * Returns an application's status if its cluster records alone determine it, as for "removing". Returns
+ * undefined if the status depends on the state of the replicas.
+ */
+function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
+  if (record.isRemoving) return "removing";
+  if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
+  if (rollout.serving === "") return "failed";
+  return rollout.opensWith === "" ? undefined : "rolling out";
+}
+
+/**
+ * Returns the keys of an application's desired revision and of the chain of revisions that it was based on.
+ * Revisions outside this chain were usually deployed on the other side of a network partition.
+ */
+function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<string> {
+  const lineage = new Set<string>();
+  for (let key = desired; key !== "" && !lineage.has(key);) {
+    lineage.add(key);
+    key = revisions.find((revision) => revision.key === key)?.value.previous ?? "";
+  }
+  return lineage;
+}
+
+function revisionState(
+  { number, createdAtMs, createdBy, cause, services, previous }: AppRevision,
+  { before, status, problem }: { before: AppRevision | undefined; status: string; problem: string },
+): RevisionState {
+  // If the previous revision has been garbage-collected, the changes are unknown.
+  const changes = before === undefined && previous !== ""
+    ? []
+    : changesBetween(before?.services ?? [], services).filter(({ action }) => action !== "keep");
+  return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
+}
+
+export interface AppUrlsOptions {
+  store: AppStore;
+  manager: Pick<WorkloadManager, "url" | "domainUrl">;
+  settings: { readonly current: { baseDomain: string; areUrlsPublic?: boolean } };
+  /** Returns this node's IP address in the cluster. */
+  ownAddress: () => string;
+  /**
+   * If set, URLs use this floating address instead of the node's own address, because it still works after
+   * the node fails.
+   */
+  floatingAddress?: string;
+}
+
+/** Provides the URLs of applications. */
+export class AppUrls {
+  readonly #options: AppUrlsOptions;
+
+  constructor(options: AppUrlsOptions) {
+    this.#options = options;
+  }
+
+  /** Whether the owner has set a base URL, so that the URLs of bare ports are public too. */
+  get arePublic(): boolean {
+    return this.#options.settings.current.areUrlsPublic === true;
+  }
+
+  /** Returns the fields of a `RolloutOutcome` that tell the user where to reach the application. */
+  outcome(
+    application: string,
+  ): Pick<RolloutOutcome, "urls" | "privateUrls" | "nodeHost" | "unregisteredDomain"> {
+    return { ...this.withPrivate(application), ...this.#hosts() };
+  }
+
+  #hosts() {
+    const { settings: { current: { baseDomain } }, ownAddress } = this.#options;
+    const isDefault = [DEFAULT_BASE_URL, INSTALLED_BASE_URL].includes(baseDomain);
+    return { nodeHost: urlHost(ownAddress()), unregisteredDomain: isDefault ? baseDomain : "" };
+  }
+
+  /**
+   * Returns the URLs of the serving revision, or of the first revision while it is being rolled out. There is
+   * one URL per domain or route and, for each service, one for an HTTP port and one for a published TCP port.
+   *
+   * If only one service has TCP ports, it uses the application's name as its host name. A name under an
+   * unregistered base domain is returned only if the service cannot be reached by a domain or an IP address.
+   */
+  of(application: string): string[] {
+    return this.withPrivate(application).urls;
+  }
+
+  /** Returns the URLs of {@linkcode of}, and those among them that answer only on a node or in a private network. */
+  withPrivate(application: string): Pick<AppState, "urls" | "privateUrls"> {
+    const { store, manager, floatingAddress } = this.#options;
+    const rollout = store.rollout(application)?.value;
+    const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
+    const services = (store.revision(application, key ?? "")?.services ?? []).map(({ service }) => service!)
+      .filter((service) => replicaCount(service) > 0).map((service) => ({
+        ...specOf(service),
+        name: service.name,
+        isPrivate: !this.arePublic && privateUrlPort(service.template!) !== undefined,
+      }));
+    const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
+    const { nodeHost, unregisteredDomain } = this.#hosts();
+    const ingressHost = floatingAddress === undefined ? nodeHost : urlHost(floatingAddress);
+    const idOf = (name: string) => named.length === 1 ? application : serviceLabel(application, name);
+    const urls = services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
+      const id = idOf(name);
+      const host = unregisteredDomain === ""
+        ? `${id}.${this.#options.settings.current.baseDomain}`
+        : ingressHost;
+      const byHost = Map.groupBy(
+        published.filter(({ protocol }) => protocol === "tcp"),
+        ({ hostAddress }) =>
+          hostAddress === undefined || ["0.0.0.0", "::"].includes(hostAddress) ? host : urlHost(hostAddress),
+      );
+      const direct = Array.from(byHost, ([host, mappings]) => publishedUrl(host, mappings));
+      if (ports.length === 0) return direct;
+      const spec = { ports, ownPorts };
+      const urlOf = (domain: string) =>
+        domain === "" ? manager.url({ id, spec }) : manager.domainUrl(domain, spec);
+      if (rules !== undefined) {
+        const served = rules.filter(({ isRefused, redirects }) => !isRefused || redirects.length > 0);
+        return [
+          ...new Set(served.map(({ domain, path }) => urlOf(domain) + (path === "/" ? "" : path))),
+          ...direct,
+        ];
+      }
+      if (unregisteredDomain === "") return [...[...domains, ""].map(urlOf), ...direct];
+      // A port that is dedicated to the service accepts any Host header, so the URL can use an IP address.
+      const own = { ports: ports.filter(({ hostPort }) => ownPorts.includes(hostPort)), ownPorts };
+      const proxied = [
+        ...domains.map(urlOf),
+        ...own.ports.length > 0 ? [manager.domainUrl(ingressHost, own)] : [],
+      ];
+      return [...proxied.length > 0 ? proxied : [urlOf("")], ...direct];
+    });
+    const origins = services.filter(({ isPrivate }) => isPrivate)
+      .map(({ name, ports, ownPorts }) => manager.url({ id: idOf(name), spec: { ports, ownPorts } }));
+    return {
+      urls,
+      privateUrls: urls.filter((url) => origins.some((each) => `${url}/`.startsWith(`${each}/`))),
+    };
+  }
+}
+
+/**
+ * Returns whether a TCP port is published on all addresses, and can therefore be reached through any host
+ * name of the nodes.
+ */
+function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
+  return protocol === "tcp" && hostAddress === undefined;
+}
+
+function urlHost(address: string): string {
+  return address.includes(":") ? `[${address}]` : address;
+}
