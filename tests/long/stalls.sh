@@ -8,7 +8,7 @@ readonly PROCESSES=24
 readonly HANG_S=420 # without output for this long, a process counts as hung
 
 files=("$@")
-[ $# -gt 0 ] || mapfile -t files < <(git ls-files "*_test.ts" ":!*_e2e_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz" | shuf)
+[ $# -gt 0 ] || mapfile -t files < <(git ls-files "*_test.ts" ":!*_e2e_test.ts" ":!*_story_test.ts" ":!tests/interop" ":!tests/sim" ":!tests/fuzz" | shuf)
 logs=$(mktemp -d)
 runs=()
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$logs"' EXIT

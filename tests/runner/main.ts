@@ -9,7 +9,7 @@ import type { Job } from "./jobs.ts";
 import { runLong } from "./long_tests.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
 import { TestRun } from "./test_run.ts";
-import { sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
+import { sourceFiles, type Tier, tierOf } from "./tiers.ts";
 
 const CORES = availableParallelism();
 const ONE_PER_CORE = { min: CORES, max: CORES };
@@ -61,7 +61,7 @@ async function runUnit(
   const title = "a database survives the death of one of three nodes";
   if (obstacle) return run.skip(title, obstacle);
   Deno.env.set("HYPERCORE_BUNDLE", bundle);
-  await run.stage(title, { jobs: [{ files: [STORY] }], concurrency: ONE_PER_CORE });
+  await run.stage(title, { jobs: [{ files: filesOf("story") }], concurrency: ONE_PER_CORE });
 }
 
 async function runSystem(run: TestRun, bundle: string): Promise<void> {

@@ -19,6 +19,12 @@ Deno.test("each file with tests is in a tier", () => {
   assert.equal(tierOf("tests/e2e/forgotten.ts"), undefined);
 });
 
+Deno.test("a file's name says its tier, and there is one story", () => {
+  const names = ["a_test.ts", "a_system_test.ts", "a_e2e_test.ts", "a_story_test.ts"];
+  assert.deepEqual(names.map((name) => tierOf(`cli/${name}`)), ["unit", "system", "system", "story"]);
+  assert.equal(files.filter((file) => tierOf(file) === "story").length, 1);
+});
+
 Deno.test("the listed names of long tests run each file of tests/long/ once", () => {
   const words = longTestNames().flatMap(commandsOf).flat();
   assert.deepEqual(
