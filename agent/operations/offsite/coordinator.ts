@@ -3,7 +3,6 @@ import {
   type OffsiteProgress,
   type SavedCluster,
   SavedClusterSchema,
-  SavedMirroringSchema,
   type SavedVolume,
   SavedVolumeSchema,
   type SavedWorkload,
@@ -28,6 +27,7 @@ import { deleteFromBackups, type Deletion } from "./deletion.ts";
 import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
 import { deadlineOf, LateWork } from "./late_work.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
+import { withMirroring } from "./saved_mirroring.ts";
 import { countVanished, lostSnapshotsText } from "./lost_snapshots.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
@@ -687,25 +687,6 @@ function copiedVolumes(
     inOrder.filter(({ snapshot }) => copies.has(snapshot))
       .map((volume) => [volume.id, { ...volume, snapshot: copies.get(volume.snapshot)! }]),
   );
-}
-
-function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecords"]): SavedVolume {
-  const settings = records.get(volume.id)?.mirroring;
-  if (settings === undefined) return volume;
-  const { wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes = 0 } = settings;
-  return {
-    ...volume,
-    mirroring: create(SavedMirroringSchema, {
-      wanted,
-      defaultsFor: settings.defaultsFor,
-      snapshots,
-      requested,
-      minCopies,
-      requestedMin,
-      sizeBytes: BigInt(sizeBytes),
-      limitBytes: BigInt(limitBytes),
-    }),
-  };
 }
 
 async function readEarlier(repository: TargetRepository, previous?: ClusterSnapshot) {

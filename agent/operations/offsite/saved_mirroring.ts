@@ -1,26 +1,33 @@
-import { fromBinary } from "@bufbuild/protobuf";
+import { create, fromBinary } from "@bufbuild/protobuf";
 import { AppRecordSchema, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { SavedCluster, SavedVolume } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import {
+  type SavedCluster,
+  SavedMirroringSchema,
+  type SavedVolume,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { APP, REVISION } from "../../apps/store/app_store.ts";
 import { decodeRevision } from "../../apps/store/revision_encoding.ts";
 import { serviceGroups } from "../../apps/core/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf, isOfGroup } from "../../spec/service_groups.ts";
-import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
+import { settingsOf } from "../../storage/volumes/core/mirroring.ts";
+import type { VolumeSettings } from "../../storage/volumes/core/register.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
 /** Returns the mirror settings that an offsite backup records for a volume; undefined if it has none. */
-export function mirroringOf({ mirroring }: Pick<SavedVolume, "mirroring">): RecoveredVolume["mirroring"] {
-  return mirroring && {
-    wanted: mirroring.wanted,
-    ...mirroring.defaultsFor !== undefined && { defaultsFor: mirroring.defaultsFor },
-    snapshots: mirroring.snapshots,
-    requested: mirroring.requested,
-    minCopies: mirroring.minCopies,
-    requestedMin: mirroring.requestedMin,
-    sizeBytes: Number(mirroring.sizeBytes),
-    limitBytes: Number(mirroring.limitBytes),
-  };
+export function mirroringOf({ mirroring }: Pick<SavedVolume, "mirroring">): VolumeSettings | undefined {
+  if (mirroring === undefined) return undefined;
+  const { sizeBytes, limitBytes } = mirroring;
+  return settingsOf({ ...mirroring, sizeBytes: Number(sizeBytes), limitBytes: Number(limitBytes) });
+}
+
+/** Adds the present settings of a volume, if it has any, to its description in an offsite backup. */
+export function withMirroring(volume: SavedVolume, records: Pick<VolumeRecords, "get">): SavedVolume {
+  const mirroring = records.get(volume.id)?.mirroring;
+  if (mirroring === undefined) return volume;
+  const sizes = { sizeBytes: BigInt(mirroring.sizeBytes), limitBytes: BigInt(mirroring.limitBytes ?? 0) };
+  return { ...volume, mirroring: create(SavedMirroringSchema, { ...settingsOf(mirroring), ...sizes }) };
 }
 
 /** Returns the services in the desired revisions of a backup's applications. */

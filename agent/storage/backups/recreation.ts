@@ -1,9 +1,7 @@
 import type { RecreateVolumeRequest } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { PLAIN, wantsImage } from "../volumes/core/mirroring.ts";
-import type { Mirroring } from "../volumes/core/register.ts";
-import type { RecoveredVolume } from "../volumes/restores.ts";
+import { PLAIN, settingsOf, wantsImage } from "../volumes/core/mirroring.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { RestoreMessages } from "./in_place_restores.ts";
@@ -49,28 +47,11 @@ export async function recreateVolume(
   } else {
     // Create the volume with a new id. The old id cannot be reused, because the mirror settings have changed,
     // or because the cluster no longer has a record of the volume, which exists only in offsite backups.
-    const mirroring = settings && withoutCopies(settings);
+    const mirroring = settings && { ...PLAIN, ...settingsOf(settings) };
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
   const { mirrors } = volumes.copies;
   const lowered = await mirrors?.fitMinCopies([[name]], { keepsExplicit: true }) ?? [];
   const problems = await volumes.restores.awaitReadable([name], signal);
   return { problems, warnings: [...lowered, ...await mirrors?.awaitCopies([name], signal) ?? []] };
-}
-
-/** Returns the mirroring state of a new volume that has these settings but no copies yet. */
-function withoutCopies(settings: NonNullable<RecoveredVolume["mirroring"]>): Mirroring {
-  const { wanted, defaultsFor, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes } =
-    settings;
-  return {
-    ...PLAIN,
-    wanted,
-    defaultsFor,
-    snapshots,
-    requested,
-    minCopies,
-    requestedMin,
-    sizeBytes,
-    limitBytes,
-  };
 }

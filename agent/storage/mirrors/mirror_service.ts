@@ -3,6 +3,7 @@ import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { forwarded } from "../../rpc/principal.ts";
 import { checkCopies, checkVolumeSize } from "../../spec/mounts.ts";
+import { volumeOptionsOf } from "../../spec/volume_options.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import type { SettingsManager } from "./settings.ts";
@@ -15,17 +16,15 @@ type Methods = ServiceImpl<typeof MirrorService>;
  */
 export function localMirrors(settings: SettingsManager, held: HeldVolumes): Methods {
   return {
-    async set({ name, copies, minCopies, sizeBytes, snapshots }, { signal }) {
-      checkCopies(copies, minCopies);
-      checkVolumeSize(sizeBytes);
-      const names = await settings.set(name, {
-        copies,
-        minCopies,
-        sizeBytes: Number(sizeBytes),
-        snapshots,
+    async set(request, { signal }) {
+      const options = volumeOptionsOf(request);
+      checkVolumeSize(request.sizeBytes);
+      const names = await settings.set(request.name, {
+        options,
+        sizeBytes: Number(request.sizeBytes),
         signal,
       });
-      return { names, minCopies };
+      return { names, minCopies: options.minCopies };
     },
     compare: async ({ name }, { signal }) => ({
       differingBlocks: await held.require(name).repairs.compare(signal),

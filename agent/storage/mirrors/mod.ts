@@ -306,7 +306,8 @@ function mirroredVolumes(
     async addSnapshots(name) {
       const register = groups.own(name);
       if (hasImage(register) || register?.mirroring?.snapshots === false) return false;
-      await settings.set(name, { copies: 0, minCopies: 0, sizeBytes: 0, snapshots: true, signal: closing });
+      const options = { copies: 0, minCopies: 0, snapshots: true };
+      await settings.set(name, { options, sizeBytes: 0, signal: closing });
       note(
         `volume "${name}" is now a disk image, because its backups needed too long a pause; its workloads have restarted`,
       );

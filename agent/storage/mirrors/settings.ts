@@ -9,6 +9,7 @@ import { isOfSlot } from "../../../runtime/volumes/generated_names.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
+import type { VolumeOptions } from "../../spec/volume_options.ts";
 import {
   copiesOf,
   DAMAGE_WARNING,
@@ -18,6 +19,7 @@ import {
   minCopiesOf,
   mirrorsInSync,
   PLAIN,
+  settingsOf,
   wantsImage,
 } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
@@ -29,7 +31,7 @@ import {
   hasSpare,
   lacksSpare,
 } from "../volumes/core/spare.ts";
-import type { MirrorRequest, PlannedCopies } from "../volumes/mirrored_volumes.ts";
+import { type MirrorRequest, type PlannedCopies, wantsSnapshots } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { placementProblem } from "./copy_room.ts";
 import { lowerMinimum } from "./core/spare_steps.ts";
@@ -131,7 +133,7 @@ export class SettingsManager {
     for (const name of names) await this.#held.find(name)?.conversions.idle(signal);
     // A starting workload converts only a volume that it has to itself. So a shared volume must be converted
     // now, however small it is, if the new workloads' writes need a mirror.
-    const needsMirrors = request.copies > 1 && request.minCopies !== 1;
+    const needsMirrors = request.options.copies > 1 && request.options.minCopies !== 1;
     const isShared = names.some((name) => manager.usersOf(name).length > 1);
     if (!(needsMirrors && isShared) && await this.#areSmall(names, signal)) return;
     const { changes, minimums } = await this.#changesFor(request);
@@ -260,15 +262,10 @@ export class SettingsManager {
    */
   async set(
     name: string,
-    { copies: givenCopies, minCopies: givenMin, sizeBytes, snapshots: asked, signal }: {
-      snapshots?: boolean;
-      copies: number;
-      minCopies: number;
-      sizeBytes: number;
-      signal: AbortSignal;
-    },
+    { options, sizeBytes, signal }: { options: VolumeOptions; sizeBytes: number; signal: AbortSignal },
   ): Promise<string[]> {
     const { groups, directories, files, manager } = this.#context;
+    const { copies: givenCopies, minCopies: givenMin, snapshots: asked } = options;
     // First wait for any conversion of the volume, between a plain directory and a disk image, that an
     // earlier attempt has left running on this node.
     await this.#held.find(name)?.conversions.idle(signal);
@@ -424,7 +421,10 @@ export class SettingsManager {
    */
   async #apply(changes: ReadonlyMap<string, MirrorSettings>, convert: () => Promise<void>): Promise<void> {
     const { groups, registers, log } = this.#context;
-    const before = Array.from(changes.keys(), (name) => ({ name, ...groups.own(name)?.mirroring ?? PLAIN }));
+    const before = Array.from(
+      changes.keys(),
+      (name) => ({ name, ...settingsOf(groups.own(name)?.mirroring ?? PLAIN) }),
+    );
     const store = async (name: string, step: (known: Register) => Update) => {
       const known = groups.own(name);
       if (known !== undefined) this.#held.follow(await registers.change(known, step(known)));
@@ -436,10 +436,10 @@ export class SettingsManager {
       }
       await convert();
     } catch (error) {
-      for (const { name, wanted, defaultsFor, snapshots, requested, sizeBytes, limitBytes = 0 } of before) {
+      // The minimum has steps of its own.
+      for (const { name, minCopies: _min, requestedMin: _requested, limitBytes = 0, ...former } of before) {
         if (hasImage(groups.own(name)) === wantsImage(changes.get(name))) continue;
-        const former = { wanted, defaultsFor, snapshots, requested, sizeBytes, limitBytes };
-        await store(name, (known) => amend(known, former))
+        await store(name, (known) => amend(known, { ...former, limitBytes }))
           .catch((
             cause,
           ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
@@ -487,7 +487,7 @@ export class SettingsManager {
    * Throws `precondition` if the changes are not possible.
    */
   async #changesFor(
-    { mounts, copies, minCopies, filling }: MirrorRequest,
+    { mounts, options, filling }: MirrorRequest,
     deadline?: AbortSignal,
   ): Promise<GroupChanges> {
     const { groups, manager, store, signal } = this.#context;
@@ -506,19 +506,18 @@ export class SettingsManager {
     );
     const joined = this.#joined(filling?.joins?.filter((name) => !sizes.has(name)));
     const asked = {
-      copies,
-      minCopies,
+      ...options,
       byDefault: filling ? { copies: 1, minCopies: 0 } : this.defaultChoice,
       isMinimumRequested: [...group, ...joined].flatMap(({ name }) => manager.usersOf(name))
         .some(({ record }) => record.request.volumeMinCopies > 0),
     };
-    const changesWith = (wantsSnapshots: boolean) => {
-      const all = groupChanges([...group, ...joined], { ...asked, wantsSnapshots });
+    const changesWith = (snapshots: boolean | undefined) => {
+      const all = groupChanges([...group, ...joined], { ...asked, snapshots });
       // The volumes that a seeded volume will join change only when their workloads start.
       for (const { name } of joined) for (const each of [all.changes, all.minimums]) each.delete(name);
       return all;
     };
-    let { changes, minimums } = changesWith(wantsSnapshots({ mounts }));
+    let { changes, minimums } = changesWith(options.snapshots);
     const flattened = [...changes.keys()].filter((name) =>
       hasImage(groups.own(name)) && wantsImage(this.#settingsOf(name)) && !wantsImage(changes.get(name))
     );
@@ -638,8 +637,4 @@ export class SettingsManager {
 
 function isSmall({ bytes, inodes }: typeof SMALL_DATA): boolean {
   return bytes <= SMALL_DATA.bytes && inodes <= SMALL_DATA.inodes;
-}
-
-function wantsSnapshots({ mounts }: Pick<MirrorRequest, "mounts">): boolean {
-  return mounts.some((mount) => mount.type === "volume" && mount.hasSnapshots);
 }

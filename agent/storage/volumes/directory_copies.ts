@@ -8,7 +8,7 @@ import { guarded } from "../../../runtime/lib/guard.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 import type { StagedCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
-import { checkCopies } from "../../spec/mounts.ts";
+import { volumeOptionsOf } from "../../spec/volume_options.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { Operation } from "./operations.ts";
 
@@ -115,24 +115,20 @@ export class DirectoryCopies {
   }
 
   /** Creates an empty volume with the copies and snapshot settings that its workloads will request. */
-  async #create(
-    { volume: name, sizeBytes, copies, minCopies, snapshots, joins }: PrecopyRequest,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async #create(request: PrecopyRequest, signal: AbortSignal): Promise<void> {
     const { volumes } = this.#options;
-    const dataBytes = Number(sizeBytes);
-    checkCopies(copies, minCopies);
+    const { volume: name, joins } = request;
+    const dataBytes = Number(request.sizeBytes);
+    const options = volumeOptionsOf(request);
     await volumes.create(name, {
       workload: "",
       target: "",
       sizeBytes: dataBytes,
       fill: () => Promise.resolve(),
     });
-    const mounts = [
-      { type: "volume", name, target: "/", isReadOnly: false, hasSnapshots: snapshots } as const,
-    ];
+    const mounts = [{ type: "volume", name, target: "/", isReadOnly: false } as const];
     await volumes.copies.mirrors?.configure(
-      { mounts, copies, minCopies, filling: { dataBytes, joins, signal } },
+      { mounts, options, filling: { dataBytes, joins, signal } },
       signal,
     );
     if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(volumes.store.dataPath(name));

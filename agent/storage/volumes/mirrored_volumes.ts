@@ -1,6 +1,7 @@
 import type { ConvertVolumesRequest } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { checkCopies, parseMounts } from "../../spec/mounts.ts";
+import { parseMounts } from "../../spec/mounts.ts";
+import { type VolumeOptions, volumeOptionsOf } from "../../spec/volume_options.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import type { MirrorCopy, Mirroring, Register } from "./core/register.ts";
@@ -10,13 +11,8 @@ import type { VolumeContent } from "./volume_content.ts";
 /** The mirror settings that a workload requests for its volumes. */
 export interface MirrorRequest {
   mounts: readonly ContainerMount[];
-  /** The requested number of copies. If zero, the volume keeps its current number. */
-  copies: number;
-  /**
-   * The number of copies that must have a write before it is acknowledged. If zero, the volume keeps its
-   * current setting, and a new volume gets the defaults of core/spare.ts.
-   */
-  minCopies: number;
+  /** For an option that is not given, a volume keeps its setting, and a new one gets the defaults of core/spare.ts. */
+  options: VolumeOptions;
   /**
    * Set if the volumes are new, and are being seeded with `dataBytes` of data before any workload uses them.
    * `signal` aborts when the seeding ends.
@@ -33,9 +29,17 @@ export interface PlannedCopies {
 }
 
 /** Converts a `ConvertVolumesRequest` message to a mirror request. Throws if the message is malformed. */
-export function mirrorRequestOf({ mounts, copies, minCopies }: ConvertVolumesRequest): MirrorRequest {
-  checkCopies(copies, minCopies);
-  return { mounts: parseMounts(mounts), copies, minCopies };
+export function mirrorRequestOf(request: ConvertVolumesRequest): MirrorRequest {
+  return mirrorRequestFor(parseMounts(request.mounts), volumeOptionsOf(request));
+}
+
+/** Returns the request of a workload. `options` are those of the whole workload; its mounts have the others. */
+export function mirrorRequestFor(mounts: readonly ContainerMount[], options: VolumeOptions): MirrorRequest {
+  return { mounts, options: { ...options, snapshots: wantsSnapshots({ mounts }) } };
+}
+
+export function wantsSnapshots({ mounts }: Pick<MirrorRequest, "mounts">): boolean {
+  return mounts.some((mount) => mount.type === "volume" && mount.hasSnapshots);
 }
 
 /**

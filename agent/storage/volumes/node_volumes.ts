@@ -24,7 +24,7 @@ import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloa
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
-import type { PlannedCopies } from "./mirrored_volumes.ts";
+import { mirrorRequestFor, type PlannedCopies } from "./mirrored_volumes.ts";
 import { requirePaths } from "./missing_paths.ts";
 import type { ReadDirectories } from "./read_directories.ts";
 import { acknowledgeLoss, adviseOnDiscarded, isDiscarded } from "./discarded_volumes.ts";
@@ -141,8 +141,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
-    const wanted = { mounts: ownMounts({ mounts, job }), copies: volumeCopies, minCopies: volumeMinCopies };
-    await this.copies.mirrors?.check(wanted);
+    const options = { copies: volumeCopies, minCopies: volumeMinCopies };
+    await this.copies.mirrors?.check(mirrorRequestFor(ownMounts({ mounts, job }), options));
     const binds = (await this.#resolve(mounts, application)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths(application) });
@@ -220,12 +220,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       await requireAll(own);
       await requireAll(await this.#restOfGroup(mounts));
       if (takenFrom === undefined) {
-        const wanted = {
-          mounts: ownMounts({ mounts, job }),
-          copies: volumeCopies,
-          minCopies: volumeMinCopies,
-        };
-        await copies.mirrors?.configure(wanted, signal);
+        const options = { copies: volumeCopies, minCopies: volumeMinCopies };
+        await copies.mirrors?.configure(mirrorRequestFor(ownMounts({ mounts, job }), options), signal);
       }
       // The call above may have just turned on mirroring. Mirrored volumes need a lease, so check the volumes
       // again.

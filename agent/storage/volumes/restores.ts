@@ -2,7 +2,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { type Epoch, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import { PLAIN, wantsImage } from "./core/mirroring.ts";
-import type { Mirroring, Register, Update } from "./core/register.ts";
+import type { Mirroring, Register, Update, VolumeSettings } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 import { type DiskImage, withImage } from "./core/restore_steps.ts";
@@ -19,7 +19,7 @@ export interface Restore {
   /** Time of the backup, in milliseconds since the epoch. */
   atMs: number;
   /** The mirror settings that the backup records. Only offsite backups record them. */
-  mirroring?: RecoveredVolume["mirroring"];
+  mirroring?: VolumeSettings;
   /**
    * Time of the volume's newest backup, if known. It can be in the future if another node's clock was ahead.
    */
@@ -46,17 +46,7 @@ export interface RecoveredVolume extends Epoch {
    */
   onNoSpace?: (reason: string) => void;
   /** The volume's mirror settings, which apply even if this cluster has too few nodes for them. */
-  mirroring?: Pick<
-    Mirroring,
-    | "wanted"
-    | "defaultsFor"
-    | "snapshots"
-    | "requested"
-    | "minCopies"
-    | "requestedMin"
-    | "sizeBytes"
-    | "limitBytes"
-  >;
+  mirroring?: VolumeSettings;
 }
 
 export interface RestoresOptions {

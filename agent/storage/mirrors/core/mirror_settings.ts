@@ -4,8 +4,9 @@
  * @module
  */
 import { formatSize } from "../../../../runtime/kernel/disk_level.ts";
+import type { VolumeOptions } from "../../../spec/volume_options.ts";
 import { capacityOf, growsByItself, wantsImage } from "../../volumes/core/mirroring.ts";
-import type { Mirroring, Register } from "../../volumes/core/register.ts";
+import type { Mirroring, Register, VolumeSettings } from "../../volumes/core/register.ts";
 import {
   chosenCopiesOf,
   copiesFor,
@@ -26,8 +27,7 @@ const MIB = 2 ** 20;
 /**
  * The configured number of copies and size of a volume. With a size of zero, the volume grows automatically.
  */
-export interface MirrorSettings
-  extends Pick<Mirroring, "wanted" | "defaultsFor" | "snapshots" | "requested" | "sizeBytes"> {
+export interface MirrorSettings extends Omit<VolumeSettings, keyof Minimum | "limitBytes"> {
   /**
    * Whether the owner has just chosen `min_copies: 1`. That choice is stored together with the number of
    * copies, because the volume would otherwise be due a spare until its minimum is stored.
@@ -71,10 +71,9 @@ export interface GroupChanges {
 }
 
 /** What a starting workload asks of its group of volumes. */
-export interface GroupRequest extends CopiesChoice {
+export interface GroupRequest extends VolumeOptions {
   /** The cluster's setting for a new group whose workload requests no number of copies. */
   byDefault: CopiesChoice;
-  wantsSnapshots?: boolean;
   /** Whether any workload that uses the group requests a minimum. */
   isMinimumRequested?: boolean;
 }
@@ -89,8 +88,8 @@ export interface GroupRequest extends CopiesChoice {
  * A request is ignored if it would reduce the copies of another application's volume, because a token that is
  * restricted to some applications must not affect others.
  *
- * The volumes also move and are backed up together, so all get snapshots if one has them or `wantsSnapshots`
- * is set.
+ * The volumes also move and are backed up together, so all get snapshots if one has them or the workload
+ * asks for them.
  */
 export function groupChanges(group: readonly GroupVolume[], request: GroupRequest): GroupChanges {
   const { byDefault } = request;
@@ -109,7 +108,7 @@ export function groupChanges(group: readonly GroupVolume[], request: GroupReques
     isMirrored: copies > 1,
     otherwise: takesDefault ? byDefault.minCopies : 0,
   });
-  const snapshots = request.wantsSnapshots || known.some((each) => each.snapshots);
+  const snapshots = request.snapshots || known.some((each) => each.snapshots);
   const lead = own.find(({ settings }) => hasDefaultMinimum(settings))?.settings;
   const changes = new Map<string, MirrorSettings>();
   for (const { name, settings, sizeBytes } of group) {

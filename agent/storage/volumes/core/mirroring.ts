@@ -7,7 +7,13 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
-import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
+import {
+  hasLiveMajority,
+  type MirrorCopy,
+  type Mirroring,
+  type Register,
+  type VolumeSettings,
+} from "./register.ts";
 import {
   chosenCopiesOf,
   COPIES_WITH_SPARE,
@@ -35,6 +41,20 @@ export const PLAIN: Mirroring = {
   isNearlyFull: false,
   isDamaged: false,
 };
+
+/** Returns only the settings of a volume, without the state of its copies. */
+export function settingsOf(mirroring: VolumeSettings): VolumeSettings {
+  return {
+    wanted: mirroring.wanted,
+    defaultsFor: mirroring.defaultsFor,
+    snapshots: mirroring.snapshots,
+    requested: mirroring.requested,
+    minCopies: mirroring.minCopies,
+    requestedMin: mirroring.requestedMin,
+    sizeBytes: mirroring.sizeBytes,
+    limitBytes: mirroring.limitBytes,
+  } satisfies Record<keyof VolumeSettings, unknown>;
+}
 
 /**
  * Returns the copies of a volume's disk image, or an empty list if the volume is stored as a plain directory.

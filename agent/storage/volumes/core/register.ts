@@ -121,8 +121,8 @@ export interface Register {
   givenUpAtMs?: number;
 }
 
-/** The settings and copies of a volume that is, was, or is about to be mirrored. */
-export interface Mirroring {
+/** The settings that are in force for a volume. They outlast its copies: backups store them, and restores bring them back. */
+export interface VolumeSettings {
   /** Number of copies that the volume should have, including a spare. 1 means no mirrors. */
   wanted: number;
   /**
@@ -156,6 +156,10 @@ export interface Mirroring {
    * plain directory.
    */
   limitBytes?: number;
+}
+
+/** The settings and copies of a volume that is, was, or is about to be mirrored. */
+export interface Mirroring extends VolumeSettings {
   /**
    * All copies of the volume. The primary's copy is the one whose id is the volume's `copyId`. Empty while
    * the data is a plain directory.
