@@ -2,7 +2,8 @@
  * The operations subsystem: what an operator does with the cluster as a whole.
  *
  * - admin/ changes the members and keys.
- * - loss/ forecasts and handles the loss of a node.
+ * - check/ finds problems, and forecasts what the loss of a node would cause.
+ * - node_lost/ recovers from the permanent loss of a node.
  * - offsite/ protects against the loss of all nodes.
  * - removal/ retires a healthy node.
  * - alerts/ reports problems, and monitoring/ reports the load.
@@ -36,13 +37,14 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";
 import { serveBackupFiles } from "./backup_files/mod.ts";
+import { openCheck } from "./check/mod.ts";
 import { openConnectivity } from "./connectivity/mod.ts";
 import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
 import { ContainerTrial } from "./trial/mod.ts";
 import { openGrants } from "./grants/mod.ts";
 import { openHistory } from "./history/mod.ts";
 import { DefaultMinimums } from "./node_lost/default_minimums.ts";
-import { openLoss } from "./node_lost/mod.ts";
+import { openNodeLost } from "./node_lost/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
 import type { Offsite } from "./offsite/offsite.ts";
@@ -162,7 +164,8 @@ export function openOperations(
   const { survey, prober } = stack.add(
     openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
   );
-  const { snapshots, list } = stack.add(openLoss({
+  const { copyFiles } = options.storage;
+  const check = stack.add(openCheck({
     ports,
     trial,
     settings,
@@ -170,7 +173,7 @@ export function openOperations(
     prober,
     domainNetwork: options.domainNetwork,
     config,
-    copyFiles: options.storage.copyFiles,
+    copyFiles,
     nodeId,
     cluster,
     network,
@@ -187,17 +190,35 @@ export function openOperations(
     engine,
     images,
     manager,
-    volumes,
     registers,
     restic,
     backups,
     offsite,
     placement,
     revocation,
-    minimums,
     subnets,
     tunnel,
     log,
+  }));
+  const { snapshots, list } = check;
+  stack.add(openNodeLost({
+    check,
+    config,
+    nodeId,
+    cluster,
+    network,
+    enrolled,
+    requestRecords,
+    inventory: apps.inventory,
+    manager,
+    volumes,
+    copyFiles,
+    registers,
+    backups,
+    offsite,
+    placement,
+    revocation,
+    minimums,
   }));
   const { grants } = stack.add(openGrants({
     nodeId,

@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import { MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
-import { ClusterCheck, type ClusterCheckOptions, MAX_JUDGED } from "./cluster_check.ts";
+import { ClusterCheck, type ClusterCheckOptions } from "./cluster_check.ts";
 import { Scene } from "./core/testing.ts";
+import { MAX_JUDGED } from "./predictions.ts";
 
 Deno.test("the check of a thousand nodes does bounded work, and says what it has omitted", async () => {
   const scene = new Scene(1_000);

@@ -2,7 +2,7 @@
  * The probes with which `hypercore check` tests the workloads' network (docs/explanations/network.md).
  * survey.ts coordinates the probes from the node that received the command. own_network.ts does each node's
  * part: it opens probe targets (probe_targets.ts), sends probes (node_probes.ts), and reads the firewall.
- * ../loss/core/network_findings.ts turns the results into findings.
+ * ../check/core/network_findings.ts turns the results into findings.
  */
 
 import { ConnectivityPeerService } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";

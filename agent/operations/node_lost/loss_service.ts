@@ -1,12 +1,10 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type {
-  CheckResponse,
   LossPeerService,
   LossPlanSchema,
   LossService,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { probeNode, type ProbeOptions } from "../check/cluster_check.ts";
 import {
   type AbandonedVolumesOptions,
   endMove,
@@ -16,42 +14,16 @@ import {
 } from "./node_loss.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { clientName, scopeOf } from "../../rpc/principal.ts";
-import type { Scope } from "../../rpc/scope.ts";
-import type { ClusterCheck, Report } from "../check/cluster_check.ts";
+import { clientName } from "../../rpc/principal.ts";
 import type { LossPlan } from "./core/loss_plan.ts";
-import { downNodes } from "../check/core/outage.ts";
-import { rebootState } from "../check/core/reboot_state.ts";
-import type { FindingList } from "../check/list/finding_list.ts";
-import type { ReportFilter } from "../check/list/own_findings.ts";
-import type { Snapshots } from "../check/snapshots.ts";
-import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { NodeLoss } from "./node_loss.ts";
 import { type CopyReportsOptions, listCopies } from "../check/copy_reports.ts";
 
-/** Returns the API service for `hypercore check` and `hypercore node lost`. */
-export function lossService(
-  { check, list, loss, snapshots, core }: {
-    core: Pick<ClusterCore, "list">;
-    check: ClusterCheck;
-    list: FindingList;
-    loss: NodeLoss;
-    snapshots: Snapshots;
-  },
-): ServiceImpl<typeof LossService> {
+/** Returns the API methods for `hypercore node lost`. */
+export function lossMethods(
+  loss: NodeLoss,
+): Pick<ServiceImpl<typeof LossService>, "planLoss" | "declareLost"> {
   return {
-    async check({ application, triesContainers }, { signal }) {
-      const report =
-        await (application === "" ? check.all(signal, { triesContainers }) : check.of(application, signal));
-      return responseOf(report);
-    },
-    async listFindings({ application }, context) {
-      const interest = reportFilterOf(application, { scope: scopeOf(context), core });
-      return responseOf(await list.present(interest, context.signal));
-    },
-    listForecasts: async (_request, { signal }) => responseOf({ findings: await list.forecasts(signal) }),
-    getOutage: () => ({ nodes: downNodes(snapshots.take()) }),
-    getRebootState: () => rebootState(snapshots.take()),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
       // This queue is unbounded, because there are only a few steps per workload and volume, and none may be
@@ -71,61 +43,13 @@ export function lossService(
   };
 }
 
-/**
- * Redacts a check's response for a scoped token. The token may learn that a firewall blocks traffic, but not
- * the firewall's rules.
- */
-export function withoutRules(response: CheckResponse): CheckResponse {
-  const hidden = {
-    text: "its firewall drops packets that workloads need",
-    remedy: `ask an operator to run "hypercore check"`,
-    commands: [],
-  };
-  const findings = response.findings.map((each) => each.topic === "firewall" ? { ...each, ...hidden } : each);
-  return { ...response, findings };
-}
-
-function responseOf({ findings, ...answers }: Partial<Report> & Pick<Report, "findings">) {
-  return {
-    ...answers,
-    findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })),
-  };
-}
-
-/** Returns the part of the cluster that a request is about; undefined for the whole cluster. */
-function reportFilterOf(
-  application: string,
-  { scope, core }: { scope?: Scope; core: Pick<ClusterCore, "list"> },
-): ReportFilter | undefined {
-  if (application !== "") {
-    const isPermitted = scope?.covers(application) ?? true;
-    return {
-      hasAllNodes: false,
-      covers: ({ topic, subject }) => isPermitted && topic === "application" && subject === application,
-    };
-  }
-  if (scope === undefined) return undefined;
-  // Match the scope only against real workload names. An unnamed workload is listed by its id, which a
-  // pattern could match by chance.
-  const named = new Set(core.list().map(({ workload }) => workload.sourceRequest?.name));
-  return {
-    hasAllNodes: true,
-    covers: ({ topic, subject }) =>
-      topic === "application" ? scope.covers(subject) : named.has(subject) && scope.coversWorkload(subject),
-  };
-}
-
-/**
- * Returns the service through which other nodes probe this node, and make it recover the volumes of lost
- * nodes.
- */
-export function lossPeerService(
-  options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & CopyReportsOptions & {
+/** Returns the methods through which other nodes make this node recover the volumes of lost nodes. */
+export function lossPeerMethods(
+  options: AbandonedVolumesOptions & ReceivedMovesOptions & CopyReportsOptions & {
     recordSync: Pick<RecordSync, "catchUpAll">;
   },
-): ServiceImpl<typeof LossPeerService> {
+): Omit<ServiceImpl<typeof LossPeerService>, "probe"> {
   return {
-    probe: (request) => probeNode(options, request),
     async restoreAbandoned(request, context) {
       // Fetch the caller's cluster records first. The caller has just changed which nodes vote on the
       // volume's replicated state, and only those records tell this node about the change.

@@ -5,8 +5,9 @@ import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { withCauses } from "./causes.ts";
 import { isWrongNow } from "./finding.ts";
 import { downFindings, withDown } from "./down_findings.ts";
-import { lateBackups, ownerFindings, problemsOf } from "./findings.ts";
-import { Scene } from "./testing.ts";
+import { lateBackups } from "./backup_findings.ts";
+import { ownerFindings } from "./findings.ts";
+import { problemsOf, Scene } from "./testing.ts";
 
 /** Returns each finding as `TOPIC SUBJECT`, with its cause. `down` has the services that do not serve, such as `shop/db`. */
 function causesIn(scene: Scene, down: string[] = []): string[] {

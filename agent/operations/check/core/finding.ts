@@ -2,7 +2,7 @@ import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/
 import type { PredictedOutcome } from "./forecast.ts";
 
 /** Statuses of findings, the least severe first. */
-export const STATUSES = ["ok", "warning", "critical"] as const;
+const STATUSES = ["ok", "warning", "critical"] as const;
 
 /** One entry in the output of `hypercore check`; see the protobuf message `Finding`. */
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
@@ -38,6 +38,12 @@ export type Identity = Pick<Finding, "topic" | "subject" | "aspect">;
 
 export function identityOf({ topic, subject, aspect = "" }: Identity): string {
   return `${topic} ${subject} ${aspect}`;
+}
+
+/** Orders findings by severity, the worst first, and then by topic and subject. */
+export function compareFindings(a: Finding, b: Finding): number {
+  return STATUSES.indexOf(b.status) - STATUSES.indexOf(a.status) || a.topic.localeCompare(b.topic) ||
+    a.subject.localeCompare(b.subject);
 }
 
 /** Returns whether a finding reports a current problem, as opposed to an `ok` note or a forecast. */

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
-import { problemsOf } from "./findings.ts";
-import { Scene } from "./testing.ts";
+import { problemsOf, Scene } from "./testing.ts";
 
 Deno.test("check names the agent's packages that apt can remove, and the command", () => {
   const scene = new Scene(3);

@@ -283,3 +283,7 @@ export function durationText(ms: number): string {
   if (seconds < 3 * 3600 && seconds % 3600 !== 0) return `${Math.ceil(seconds / 60)}m`;
   return seconds < 3 * 86_400 ? `${Math.ceil(seconds / 3600)}h` : `${Math.ceil(seconds / 86_400)}d`;
 }
+
+export function liveNodes({ nodes }: Snapshot): NodeInfo[] {
+  return [...nodes.values()].filter(({ life }) => life === "live");
+}

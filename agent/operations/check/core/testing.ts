@@ -7,10 +7,25 @@ import { NodeProbeSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TAG } from "../../../cluster/core/tags.ts";
 import { firstValue } from "../../../storage/volumes/core/epochs.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import { RULES, type RuleSources } from "../rules.ts";
+import type { Finding } from "./finding.ts";
 import type { NodeInfo, Snapshot, VolumeInfo, WorkloadInfo } from "./snapshot.ts";
 
 /** The current time in test snapshots, in milliseconds since the Unix epoch. */
 export const NOW_MS = 1_800_000_000_000;
+
+/** Returns the findings of the rules that are about the whole cluster, and not about one application. */
+export function problemsOf(snapshot: Snapshot): Finding[] {
+  const sources = fake<RuleSources>({
+    core: { list: () => [] },
+    schedules: { list: () => [] },
+    unconfirmed: { list: () => [] },
+    settings: { differing: () => new Map() },
+  });
+  return RULES.filter(({ scopes }) => !scopes.includes("application"))
+    .flatMap(({ find }) => find({ snapshot, applications: [], instances: [], sources }));
+}
 
 /** A cluster snapshot for tests. It has the healthy nodes n1, n2, …, whose ids equal their names. */
 export class Scene implements Snapshot {

@@ -1,0 +1,83 @@
+import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
+import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
+import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
+import type { Finding } from "./finding.ts";
+import { backupCommand, durationText, type Snapshot } from "./snapshot.ts";
+
+/** Number of backup intervals without a backup after which the backup counts as late. */
+const LATE_INTERVALS = 2;
+
+/** Returns the health check's results for the workloads on live nodes whose backups are late or failing. */
+export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
+  // A single-node cluster has no other node to store backups on. It has only offsite backups, which are
+  // checked separately.
+  if (offsite !== undefined && headcount.known === 1) return [];
+  return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
+    const { backup } = state.sourceRequest!;
+    if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
+    const everyMs = (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
+    const ageMs = nowMs - Number(state.backupAtMs || state.createdAtMs);
+    if (ageMs <= LATE_INTERVALS * everyMs && state.backupProblem === "") return [];
+    const age = state.backupAtMs === 0n
+      ? "there is no backup yet"
+      : `the last backup is ${ageText(ageMs)} old`;
+    const lateness = `${age}, and one is due every ${durationText(everyMs)}`;
+    const command = backupCommand(request, volumes[0].register.name);
+    return [{
+      status: "warning",
+      topic: "backup",
+      subject: name,
+      text: backupText(lateness, { problem: state.backupProblem }),
+      remedy: backupRemedy(`"${command}"`, state.backupProblem),
+      summary: {
+        text: backupSummary(state.backupProblem),
+        remedy: backupRemedy(
+          `"hypercore backup APP" or "hypercore volume backup VOLUME"`,
+          state.backupProblem,
+        ),
+      },
+      blamed: [...nodes.values()].filter(({ name }) => state.backupProblem.includes(`"${name}"`)).map((
+        { id },
+      ) => id),
+    }];
+  });
+}
+
+function backupText(lateness: string, { problem, where = "" }: { problem: string; where?: string }): string {
+  return problem === ""
+    ? `it has no recent backup${where}: ${lateness}`
+    : `it cannot be backed up${where}: ${lateness}. The error is: ${problem}`;
+}
+
+function backupRemedy(command: string, problem: string): string {
+  return problem === ""
+    ? `run ${command}, which makes a backup now or shows why it cannot`
+    : `correct the cause of that error, and then run ${command} to try again`;
+}
+
+/**
+ * Returns a summary that says that a backup is late or, if there is a `problem`, is failing. The text is the
+ * same for all workloads and volumes with the same cause.
+ */
+function backupSummary(problem: string): string {
+  if (problem === "") return "it has no recent backup";
+  return `it cannot be backed up: ${
+    withoutVolumes(problem.replace(/^.*Cannot back up volume "[^"]+": /s, ""))
+  }`;
+}
+
+/** Returns a finding if offsite backups are late or failing. */
+export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
+  if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
+  const { completeAtMs, everyMs, problem } = offsite;
+  const age = completeAtMs === undefined
+    ? "no offsite backup is complete"
+    : `the last complete offsite backup is ${ageText(nowMs - completeAtMs)} old`;
+  return [{
+    status: "warning",
+    topic: "offsite",
+    subject: "cluster",
+    text: backupText(`${age}, and one is due every ${durationText(everyMs)}`, { problem, where: " offsite" }),
+    remedy: backupRemedy(`"hypercore backup offsite backup"`, problem),
+  }];
+}
