@@ -5,7 +5,7 @@ import { printable } from "../output/mod.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { statOf } from "./local_files.ts";
 import { isLink, openPath, type ResolvedPath } from "../../runtime/trees/resolved_paths.ts";
-import type { Project } from "./service/service_draft.ts";
+import type { Project } from "./service_draft.ts";
 import type { BuildInput, ImageBuild } from "./types.ts";
 import {
   booleanOf,

@@ -2,7 +2,7 @@ import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
 import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
-import type { Project } from "./service/service_draft.ts";
+import type { Project } from "./service_draft.ts";
 
 /**
  * Adds notes about defaults that differ from Docker Compose. tests/docker/differences.ts checks that these

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Dependency, DependencySchema, type Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../output/mod.ts";
-import type { ServiceDraft } from "./service/service_draft.ts";
+import type { ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, entryOf, invalid, isNull, itemsOf, textOf, type Value } from "./value.ts";
 
 const CONDITIONS: Readonly<Record<string, string>> = {

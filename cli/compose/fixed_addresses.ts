@@ -7,7 +7,7 @@ import { resolve } from "node:path";
 import { printable } from "../output/mod.ts";
 import type { ReadService } from "./dependencies.ts";
 import { mountedSettings, type Setting } from "./mounted_settings.ts";
-import type { Project } from "./service/service_draft.ts";
+import type { Project } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, itemsOf, type Mapping, textOf, type Value } from "./value.ts";
 
 /** Compose keys with which a service asks for a fixed IP address in a network. */

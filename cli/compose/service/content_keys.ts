@@ -6,7 +6,7 @@ import { accessOf, type FileAccess } from "../../../agent/apps/stored_copies/pat
 import { externalName } from "./external.ts";
 import { MAX_CONTENT_BYTES } from "../../../agent/apps/core/limits.ts";
 import { fileProblem } from "../local_files.ts";
-import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import type { KeyReaders, Project, ServiceDraft } from "../service_draft.ts";
 import {
   entriesOf,
   entryOf,

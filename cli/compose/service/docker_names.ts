@@ -2,7 +2,7 @@ import { DOCKER_NAMES } from "../../../agent/spec/labels.ts";
 import { entriesOf, entryOf, isNull, textOf } from "../value.ts";
 import { definedName } from "./external.ts";
 import { normalizedNetworkName } from "./network_keys.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 
 /**
  * Records the names that Docker would give to a service, its container and its networks, if they differ from

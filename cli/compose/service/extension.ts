@@ -3,10 +3,10 @@ import { BackupPolicySchema } from "../../../proto/gen/cluster/services/api/clus
 import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
-import { readRoutes } from "../routes/service_routes.ts";
+import { readRoutes } from "./routes/service_routes.ts";
 import { readExcludedDirectories, readSharedDirectories } from "./pinned_directories.ts";
 import { servePortAtDomains } from "./ports.ts";
-import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
+import type { KeyReaders, ServiceDraft } from "../service_draft.ts";
 import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
 
 /** Readers for the keys of `x-hypercore`: settings for which Compose has no keys. */

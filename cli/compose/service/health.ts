@@ -3,7 +3,7 @@ import { MAX_HEALTH_MS, MAX_HEALTH_RETRIES, MIN_HEALTH_MS } from "../../../agent
 import { type HealthCheck, HealthCheckSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger } from "../../parse/values.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 import {
   booleanOf,
   entriesOf,

@@ -36,7 +36,7 @@ import {
 import { readLogging } from "./logging.ts";
 import { NO_CHOICE_OF_INTERFACE } from "./network_keys.ts";
 import { readDeployLabels, readLabels } from "./labels.ts";
-import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
+import { type KeyReaders, type ServiceDraft, setLimit } from "../service_draft.ts";
 import { shellWords } from "./shell_words.ts";
 
 const MEBIBYTE = 1_048_576;

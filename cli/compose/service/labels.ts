@@ -1,6 +1,6 @@
 import { parseLabels } from "../../../agent/spec/mod.ts";
 import { entriesOf, isNull, textOf, type Value } from "../value.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 
 /**
  * Reads a service's `labels`. They go into the spawn request template, where policies match them, as far as

@@ -1,7 +1,7 @@
 import { MAX_LOG_LIMIT_BYTES, MIN_LOG_PART_BYTES } from "../../../agent/spec/container_options.ts";
 import { logLimits } from "../../parse/container_options.ts";
 import { entriesOf, entryOf, invalid, textOf, type Value } from "../value.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 
 const LIMITS = ["max-size", "max-file"];
 

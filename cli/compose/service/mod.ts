@@ -20,7 +20,7 @@ import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
 import { completeDirectories } from "./pinned_directories.ts";
 import { PULL_KEYS } from "./pull_policy.ts";
-import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import type { KeyReaders, Project, ServiceDraft } from "../service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
 import { readTmpfs } from "./volume_entry.ts";
 import { readVolumes } from "./volumes.ts";

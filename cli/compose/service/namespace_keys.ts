@@ -6,7 +6,7 @@ import { printable } from "../../output/mod.ts";
 import type { ReadService } from "../dependencies.ts";
 import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 import { networkNameOf } from "./network_keys.ts";
-import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import type { KeyReaders, Project, ServiceDraft } from "../service_draft.ts";
 
 /**
  * Matches the devices that all users of a node may open by default. A service can use these devices even

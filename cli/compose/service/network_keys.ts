@@ -4,7 +4,7 @@ import { printable } from "../../output/mod.ts";
 import { parseNetworkName } from "../../parse/values.ts";
 import { externalName } from "./external.ts";
 import { readPorts } from "./ports.ts";
-import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+import type { KeyReaders, Project, ServiceDraft } from "../service_draft.ts";
 import { ADDRESS_KEYS } from "../fixed_addresses.ts";
 import type { Wording } from "../notes.ts";
 import {

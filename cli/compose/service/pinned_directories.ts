@@ -3,7 +3,7 @@ import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../.
 import { exclusiveShares } from "../../../agent/spec/shares.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 import { volumeEntry } from "./volume_entry.ts";
 import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 

@@ -32,7 +32,7 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
 export const URL_PORTS = [80, 443];

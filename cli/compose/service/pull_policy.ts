@@ -1,6 +1,6 @@
 import { printable } from "../../output/mod.ts";
 import { entryOf, invalid, textOf, type Value } from "../value.ts";
-import type { KeyReaders } from "./service_draft.ts";
+import type { KeyReaders } from "../service_draft.ts";
 
 const UNITS_SECONDS: Readonly<Record<string, number>> = { s: 1, m: 60, h: 3_600, d: 86_400, w: 604_800 };
 

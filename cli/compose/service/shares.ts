@@ -15,7 +15,7 @@ import {
 } from "../../../runtime/volumes/share_address.ts";
 import type { Contents } from "../contents.ts";
 import { invalid, type Value } from "../value.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 import { addMount, type VolumeEntry } from "./volume_entry.ts";
 
 /** The options of a volume of Docker's local driver. */

@@ -17,7 +17,7 @@ import {
   type Value,
 } from "../value.ts";
 import { splitVolume, targetOf } from "../volume_syntax.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 
 /** An entry of `volumes` in its long form. */
 export interface VolumeEntry {

@@ -23,7 +23,7 @@ import { readVolumeCopies } from "../volume_copies.ts";
 import { SHARE_TYPES } from "../../../runtime/volumes/share_address.ts";
 import { mountShare } from "./shares.ts";
 import { externalName } from "./external.ts";
-import type { Project, ServiceDraft } from "./service_draft.ts";
+import type { Project, ServiceDraft } from "../service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 import { serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
 

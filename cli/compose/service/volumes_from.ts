@@ -1,6 +1,6 @@
 import { printable } from "../../output/mod.ts";
 import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
-import type { ServiceDraft } from "./service_draft.ts";
+import type { ServiceDraft } from "../service_draft.ts";
 import { type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 import { mountEntry } from "./volumes.ts";
 

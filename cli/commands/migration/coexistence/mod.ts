@@ -10,7 +10,7 @@ import { hasDockerBlock, removeUnneededDockerBlock } from "../../apps/docker_eng
 import { DockerEngine } from "../../apps/docker_engine/engine.ts";
 import { confirmFormerVersions } from "../../apps/docker_engine/versions.ts";
 import { noticeDockerData } from "./notice.ts";
-import { pathsInDocker } from "./other_projects.ts";
+import { pathsInDocker } from "../other_projects.ts";
 import { blockDocker, planDockerBlock } from "./writers.ts";
 
 export { dockerShares } from "../../apps/docker_engine/shares.ts";

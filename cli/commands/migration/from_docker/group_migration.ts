@@ -44,7 +44,7 @@ import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
 import { findDocker, type FoundDocker, type GroupMigration, requireAllData } from "./survey.ts";
 import { plan } from "../../apps/steps/plan.ts";
-import { pathsInDocker } from "../coexistence/other_projects.ts";
+import { pathsInDocker } from "../other_projects.ts";
 import { reportMove } from "./docker_move.ts";
 import { type MigrationContext, type MigrationPlan, volumeDirectories } from "./plan.ts";
 

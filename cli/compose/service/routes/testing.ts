@@ -1,4 +1,4 @@
-import { readFiles } from "../testing.ts";
+import { readFiles } from "../../testing.ts";
 
 /** Reads services, which need no image and no doubled `$`. Returns their templates, a line for each route, and the notes and warnings. */
 export async function readServices(given: Record<string, object>) {

@@ -1,11 +1,11 @@
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { Contents } from "../contents.ts";
-import type { Notes } from "../notes.ts";
-import { invalid, type Mapping, type Value } from "../value.ts";
-import type { AccessCollector } from "../external_access.ts";
-import type { LocalMount } from "../types.ts";
-import type { Variables } from "../model/variables.ts";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Contents } from "./contents.ts";
+import type { Notes } from "./notes.ts";
+import { invalid, type Mapping, type Value } from "./value.ts";
+import type { AccessCollector } from "./external_access.ts";
+import type { LocalMount } from "./types.ts";
+import type { Variables } from "./model/variables.ts";
 
 /** State that the readers share while they convert the services of an application. */
 export interface Project {

@@ -1,15 +1,15 @@
-import { normalizedName } from "../../../compose/model/project_files.ts";
-import { realPath } from "../../../compose/external_access.ts";
-import type { Deployment } from "../../apps/deployment/deployment.ts";
-import type { ForeignPath } from "../../apps/mounts/directories_to_manage.ts";
+import { normalizedName } from "../../compose/model/project_files.ts";
+import { realPath } from "../../compose/external_access.ts";
+import type { Deployment } from "../apps/deployment/deployment.ts";
+import type { ForeignPath } from "../apps/mounts/directories_to_manage.ts";
 import {
   type DockerContainer,
   DockerEngine,
   ignoreStopped,
   storedContainers,
-} from "../../apps/docker_engine/engine.ts";
-import { labelOf, nameOf } from "../../apps/docker_engine/project.ts";
-import type { GroupMigration } from "../from_docker/survey.ts";
+} from "../apps/docker_engine/engine.ts";
+import { labelOf, nameOf } from "../apps/docker_engine/project.ts";
+import type { GroupMigration } from "./from_docker/survey.ts";
 
 /**
  * Returns the paths that Docker uses for anything but this project: the directories and bind mounts of other

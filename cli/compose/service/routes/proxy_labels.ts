@@ -1,8 +1,8 @@
-import { hasProxyLabels, hasRoutes } from "../../../agent/spec/labels.ts";
-import type { ReadService } from "../dependencies.ts";
-import type { Notes } from "../notes.ts";
-import { URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
-import { entryOf } from "../value.ts";
+import { hasProxyLabels, hasRoutes } from "../../../../agent/spec/labels.ts";
+import type { ReadService } from "../../dependencies.ts";
+import type { Notes } from "../../notes.ts";
+import { URL_PORTS, withdrawUrlNote } from "../ports.ts";
+import { entryOf } from "../../value.ts";
 
 /**
  * Removes the URL of each service that has labels for Traefik or Caddy, because the URL would bypass the

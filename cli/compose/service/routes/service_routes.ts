@@ -7,21 +7,21 @@ import {
   openRule,
   type PathRule,
   stripPrefix,
-} from "../../../agent/proxy/rules/path_rule.ts";
-import { parseRoute } from "../../../agent/spec/routing.ts";
+} from "../../../../agent/proxy/rules/path_rule.ts";
+import { parseRoute } from "../../../../agent/spec/routing.ts";
 import {
   type HttpRoute,
   HttpRouteSchema,
   HttpRoutingSchema,
   PublishedPortSchema,
   type VmSpawnRequest,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isLoopback } from "../../../runtime/lib/hosts.ts";
-import { parseDomainName } from "../../parse/values.ts";
-import type { ReadService } from "../dependencies.ts";
-import { ownsUrlPort, servePortAtDomains, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
-import type { ServiceDraft } from "../service/service_draft.ts";
-import type { Notes } from "../notes.ts";
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isLoopback } from "../../../../runtime/lib/hosts.ts";
+import { parseDomainName } from "../../../parse/values.ts";
+import type { ReadService } from "../../dependencies.ts";
+import { ownsUrlPort, servePortAtDomains, URL_PORTS, withdrawUrlNote } from "../ports.ts";
+import type { ServiceDraft } from "../../service_draft.ts";
+import type { Notes } from "../../notes.ts";
 import {
   booleanOf,
   entriesOf,
@@ -32,7 +32,7 @@ import {
   textOf,
   textsOf,
   type Value,
-} from "../value.ts";
+} from "../../value.ts";
 
 /** Keys of an item of `x-hypercore.routes`. */
 const ROUTE_KEYS = ["domain", "path", "exact", "strip", "basic_auth", "allow", "redirect", "permanent"];

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { ANN } from "../../../agent/proxy/testing/users.ts";
-import { MAX_ROUTE_ENTRIES, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "../../../agent/spec/limits.ts";
-import { privateUrlPort } from "../../../agent/spec/routing.ts";
+import { ANN } from "../../../../agent/proxy/testing/users.ts";
+import { MAX_ROUTE_ENTRIES, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "../../../../agent/spec/limits.ts";
+import { privateUrlPort } from "../../../../agent/spec/routing.ts";
 import { readServices } from "./testing.ts";
 
 const service = (extension: object, ports: unknown[] = ["3000"]) => ({ ports, "x-hypercore": extension });
