@@ -16,6 +16,7 @@ import { parseSubnet } from "../runtime/network/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
+import { STARTED_DATA_FORMAT } from "../runtime/lib/formats.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/machine/kernel_limits.ts";
 import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/machine/host_leftovers.ts";
 import { VOLUMES_DIR, VolumeStore } from "../runtime/volumes/mod.ts";
@@ -135,6 +136,10 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   signal.addEventListener("abort", stop, { once: true });
   await Promise.race([checked.promise, end.promise]);
   await options.onReady?.();
+  // Not earlier, because `upgrade` restores the previous version after a failed start only if the format is unchanged.
+  await markDataFormat(config.dataDir, STARTED_DATA_FORMAT).catch((error) =>
+    options.log.warn("cannot raise the format of the data directory", { reason: reasonOf(error) })
+  );
   using _trimming = returnFreeMemory();
   if (await end.promise === "restart") {
     signal.removeEventListener("abort", stop);

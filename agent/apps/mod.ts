@@ -360,7 +360,7 @@ export function openApps({ config, settings, nodeId, log }: NodeContext, options
     replicaStops,
     restarts,
     sources,
-    grants: { nodeId, store, core, locks: appLocks },
+    grants: { nodeId, store, locks: appLocks },
     originCopies: new OriginCopies({
       nodeId,
       store,

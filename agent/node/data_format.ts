@@ -1,7 +1,7 @@
 import { Mutex } from "async-mutex";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
-import { type FormatRange, formatRefusal, INITIAL_DATA_FORMAT } from "../../runtime/lib/formats.ts";
+import { type FormatRange, formatRefusal, OLDEST_FORMATS } from "../../runtime/lib/formats.ts";
 
 /**
  * File in the data directory that holds the format version of the node's stored data, as a decimal number.
@@ -32,7 +32,7 @@ export async function checkDataFormat(dataDir: string, readable?: FormatRange): 
  * Raises the format version of a data directory to at least `version`. Call it with the directory locked,
  * before storing anything. Throws like {@linkcode checkDataFormat}.
  */
-export async function markDataFormat(dataDir: string, version: number = INITIAL_DATA_FORMAT): Promise<void> {
+export async function markDataFormat(dataDir: string, version: number = OLDEST_FORMATS.data): Promise<void> {
   await marks.runExclusive(async () => {
     await checkDataFormat(dataDir);
     if (Number(await readDataFormat(dataDir) ?? 0) >= version) return;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { runCli } from "../../cli/testing/run_cli.ts";
-import { FORMATS, INITIAL_DATA_FORMAT } from "../../runtime/lib/formats.ts";
+import { FORMATS, OLDEST_FORMATS } from "../../runtime/lib/formats.ts";
 import { lockAgent } from "./agent_lock.ts";
 import { checkDataFormat, markDataFormat, readDataFormat } from "./data_format.ts";
 
@@ -13,9 +13,9 @@ function temporaryDirectory() {
 Deno.test("a new data directory gets a version, which later builds accept", async () => {
   using dir = temporaryDirectory();
   await markDataFormat(dir.path);
-  assert.equal(await readDataFormat(dir.path), `${INITIAL_DATA_FORMAT}`);
+  assert.equal(await readDataFormat(dir.path), `${OLDEST_FORMATS.data}`);
   await checkDataFormat(dir.path);
-  await checkDataFormat(dir.path, { oldest: INITIAL_DATA_FORMAT, newest: FORMATS.data + 1 });
+  await checkDataFormat(dir.path, { oldest: OLDEST_FORMATS.data, newest: FORMATS.data + 1 });
 });
 
 Deno.test("the start of an agent does not lower a version that was raised", async () => {

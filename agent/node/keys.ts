@@ -67,7 +67,7 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
     // since the command line was written.
     const given = await hasGossipKeys(dataDir) ? undefined : cluster.key;
     const ring = await gossipKeys({ dataDir, given, insecure: false, isLocal: false });
-    return { ring, secrets, mayHaveRunOpen: insecure && cluster.joinToken === undefined };
+    return { ring, secrets };
   }
   if (cluster.joinToken === undefined && (insecure || isLocal)) return { ring: await loadRing() };
   if (cluster.joinToken !== undefined) {

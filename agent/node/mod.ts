@@ -78,7 +78,6 @@ export interface NodeOptions {
     | "resetClients"
     | "resetConnections"
     | "setClusterNetworks"
-    | "redirectQueries"
     | "setPeerSubnets"
     | "setPrivateNetworks"
     | "virtualNetwork"
@@ -196,7 +195,6 @@ export async function startNode(
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
   const discovery = later.opened.discovery = await openPrivateNetworks(node, { ...machine, manager });
-  await networks.redirectQueries(); // The proxy's name server listens from here on.
   resumeTrust(node, { localTrust, proofs, manager, later });
 
   // 2. Open the membership, the replicated records with the state stored in them, and gossip.
@@ -237,7 +235,7 @@ export async function startNode(
     apiTags: later.apiTags,
   });
   stack.use(
-    guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, store: desired.apps, log }),
+    guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, log }),
   );
   const operations = openOperations(node, {
     ...machine,

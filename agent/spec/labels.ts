@@ -11,8 +11,7 @@ import type { Principal } from "../rpc/principal.ts";
 
 /**
  * Request header with which the CLI states that a deployment includes every label of the Compose files.
- * Version 0.4.0 of the CLI dropped some labels. This is a header and not a request field, because agents of
- * version 0.4.0 reject unknown fields from scoped tokens.
+ * Without it, an agent of 0.5.0 assumes that labels were dropped, and hides the services from Docker's socket.
  */
 export const ALL_LABELS_HEADER = "hypercore-all-labels";
 

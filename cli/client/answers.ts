@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type Finding, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { type Api, apiError } from "./mod.ts";
 
@@ -21,7 +20,7 @@ export interface StatusSummary {
 
 /**
  * Fetches the status summary of one application, or of everything that the token may see. Never rejects: if
- * the call fails, `answers` holds the error message. An agent of version 0.4.0 sends no answers.
+ * the call fails, `answers` holds the error message.
  */
 export async function readStatusSummary(api: Api, application?: string): Promise<StatusSummary> {
   try {
@@ -30,7 +29,6 @@ export async function readStatusSummary(api: Api, application?: string): Promise
     const all = [answers?.running, answers?.data, answers?.backup];
     return { answers: all.flatMap((answer) => answer?.text ?? []), findings };
   } catch (error) {
-    if (ConnectError.from(error).code === Code.Unimplemented) return { answers: [], findings: [] };
     const { message } = apiError(
       "Cannot tell whether data was lost, or how old the last backup is",
       api,

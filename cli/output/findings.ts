@@ -23,7 +23,6 @@ const MAX_TEXT_LENGTH = 2_000;
  * only gives the number of problems.
  */
 const MAX_HEADLINE_LENGTH = 80;
-const NO_ANSWERS = "This agent is too old to report whether data was lost, or how old the last backup is.";
 
 /**
  * Formats the report of `hypercore check`. With `isWhole`, lists every finding separately, including
@@ -36,12 +35,10 @@ export function checkText(
   const problems = problemsOf(findings);
   const remarks = findings.filter(({ status }) => status === "ok");
   const notes = remarks.filter(({ isNote }) => isNote);
-  const [running, ...others] = answers === undefined
-    ? ["", NO_ANSWERS]
-    : [answers.running, answers.data, answers.backup].map((answer) => shown(answer?.text ?? ""));
+  const [running = "", ...others] = [answers?.running, answers?.data, answers?.backup]
+    .flatMap((answer) => answer === undefined ? [] : shown(answer.text));
   const first = [`${worstStatus(findings).toUpperCase()}:`, headline(problems), running];
   const summary = [first.filter((part) => part !== "").join(" "), ...others];
-  if (answers === undefined && problems.length === 0) summary[0] += " No problem was found.";
   const blocks = isWhole
     ? findings.filter(({ status }) => status !== "ok")
       .map((each) => problemLines({ status: worstStatus([each]), findings: [each], effects: [] }))

@@ -13,7 +13,6 @@ import * as serf from "./serf_messages.ts";
 import { StreamCodec } from "./stream.ts";
 import { decodeTags, encodeTags } from "./tags.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
-import { toHex } from "./text.ts";
 
 const random = seededRandom(99);
 const NAMES = [
@@ -169,10 +168,10 @@ Deno.test("tags above 512 bytes are refused, and plain meta data is the role tag
 Deno.test("AES-192-GCM matches NIST's vectors and refuses modified ciphertext", () => {
   const gcm = new Gcm192(createSecretKey(new Uint8Array(24)));
   const nonce = new Uint8Array(12);
-  assert.equal(toHex(gcm.seal(new Uint8Array(0), { nonce }).tag), "cd33b28ac773f74ba00ed1f312572435");
+  assert.equal(gcm.seal(new Uint8Array(0), { nonce }).tag.toHex(), "cd33b28ac773f74ba00ed1f312572435");
   const { body, tag } = gcm.seal(new Uint8Array(16), { nonce });
-  assert.equal(toHex(body), "98e7247c07f0fe411c267e4384b0f600");
-  assert.equal(toHex(tag), "2ff58d80033927ab8ef4d4587514f0fb");
+  assert.equal(body.toHex(), "98e7247c07f0fe411c267e4384b0f600");
+  assert.equal(tag.toHex(), "2ff58d80033927ab8ef4d4587514f0fb");
   const aad = new Uint8Array([1, 2, 3]);
   const sealed = gcm.seal(new Uint8Array(100), { nonce, aad });
   assert.deepEqual(gcm.open(sealed.body, { nonce, aad, tag: sealed.tag }), new Uint8Array(100));

@@ -14,11 +14,6 @@ export function fromUtf8(bytes: Uint8Array): string | undefined {
   }
 }
 
-/** Encodes `bytes` as lower-case hex. */
-export function toHex(bytes: Uint8Array): string {
-  return (bytes as Uint8Array & { toHex(): string }).toHex();
-}
-
 /** Reports whether two byte strings are equal. Not in constant time. */
 export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
   if (a === b) return true;

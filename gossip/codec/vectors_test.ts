@@ -15,7 +15,7 @@ import * as internal from "./serf_internal.ts";
 import { decodeSerfPushPull, encodeSerfPushPull } from "./serf_push_pull.ts";
 import { encodeUserStream, StreamCodec } from "./stream.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
-import { equalBytes, toHex } from "./text.ts";
+import { equalBytes } from "./text.ts";
 import { MessageType } from "./types.ts";
 
 interface Vector {
@@ -149,11 +149,11 @@ for (const vector of vectors as Vector[]) {
       const expected = name.includes("v1-ping") || name.includes("v0-ping")
         ? vector.decoded.plaintext
         : bytes[0] === MessageType.compress
-        ? toHex(new Compressor().decompress(bytes, 1 << 20))
+        ? new Compressor().decompress(bytes, 1 << 20).toHex()
         : bytes[0] === MessageType.encrypt || bytes[0] === MessageType.hasLabel
         ? undefined
         : vector.hex;
-      if (expected !== undefined && !name.startsWith("v010")) assert.equal(toHex(plain), expected);
+      if (expected !== undefined && !name.startsWith("v010")) assert.equal(plain.toHex(), expected);
       const once = streams.reader({ accepted }).push(streams.seal(plain, { dialing: accepted }));
       assert.deepEqual(once, message);
       if (message.kind === "pushPull") {
@@ -173,7 +173,7 @@ for (const vector of vectors as Vector[]) {
     continue; // These payloads of the agent have their own tests.
   } else if (name.startsWith("response-internal") || name.startsWith("query-internal")) {
     Deno.test(`vector ${name}: decodes and encodes again, byte for byte`, () => {
-      assert.equal(toHex(again(bytes)), vector.hex);
+      assert.equal(again(bytes).toHex(), vector.hex);
     });
   } else {
     Deno.test(`vector ${name}: a packet decodes and its messages encode again, byte for byte`, () => {
@@ -186,15 +186,15 @@ for (const vector of vectors as Vector[]) {
           // go-msgpack 2 writes signed integers, this codec unsigned ones. Both read either form.
           const own = again(message);
           assert.deepEqual(again(own), own);
-        } else assert.equal(toHex(again(message)), toHex(message));
+        } else assert.equal(again(message).toHex(), message.toHex());
       }
       const sealed = packets.seal(inner);
       const back: Uint8Array[] = [];
       packets.open(sealed, (packet, start, end) => back.push(packet.slice(start, end)));
       assert.deepEqual(back, inner);
       if (vector.decoded.rawhex && bytes[0] === MessageType.compress && inner.length > 1) {
-        assert.equal(toHex(encodeCompound(inner)), vector.decoded.rawhex);
-        assert.equal(toHex(new Compressor().compress(encodeCompound(inner))), vector.hex);
+        assert.equal(encodeCompound(inner).toHex(), vector.decoded.rawhex);
+        assert.equal(new Compressor().compress(encodeCompound(inner)).toHex(), vector.hex);
       }
     });
   }
@@ -221,7 +221,7 @@ for (const name of ["lzw-4", "lzw-5", "lzw-6"]) {
 Deno.test("vectors enc-udp: sealing with the same key and nonce gives the captured bytes", () => {
   const vector = (vectors as Vector[]).find((candidate) => candidate.name === "enc-udp-v1-ping")!;
   const ping = messages.encodePing({ seqNo: 5, node: "enc-a" });
-  assert.equal(toHex(new Keyring([KEY]).seal(ping, { nonce: fromHex(vector.decoded.nonce) })), vector.hex);
+  assert.equal(new Keyring([KEY]).seal(ping, { nonce: fromHex(vector.decoded.nonce) }).toHex(), vector.hex);
 });
 
 Deno.test("every captured vector is covered by a test", () => {

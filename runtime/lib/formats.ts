@@ -2,7 +2,7 @@
 export const FORMATS = {
   /**
    * Format version of everything that a node stores: its data and state directories, and the labels of its
-   * containers. A node stays at {@linkcode INITIAL_DATA_FORMAT} until its cluster needs this version.
+   * containers. A node stays at {@linkcode STARTED_DATA_FORMAT} until its cluster needs this version.
    */
   data: 5,
   /** Format of the snapshots in an offsite backup repository. A snapshot has {@linkcode INITIAL_OFFSITE_FORMAT} if it can. */
@@ -14,12 +14,10 @@ export const FORMATS = {
 } as const;
 
 /**
- * The data format that an agent writes at its start. Release 0.4.0 reads it, so a node can go back to that release until
- * agent/node/downgrade_guard.ts or agent/node/label_key.ts raises the version.
+ * The data format that an agent writes once it has started. Release 0.5.0 reads it, so a node can go back to that
+ * release until agent/node/downgrade_guard.ts or agent/node/label_key.ts raises the version.
  */
-export const INITIAL_DATA_FORMAT = 3;
-/** The data format of a node whose applications depend on protections that release 0.4.0 lacks. */
-export const PROTECTED_DATA_FORMAT = 4;
+export const STARTED_DATA_FORMAT = 4;
 /** The data format of a node that encrypts the labels of its containers. Release 0.5.0 does not read it. */
 export const SEALED_LABELS_DATA_FORMAT = 5;
 /** The data format of a node that stores an application or workload beyond the limits of release 0.5.0. */

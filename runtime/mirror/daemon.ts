@@ -271,14 +271,6 @@ export class Daemon {
   }
 
   /**
-   * Returns whether `key` is the TLS pre-shared key that {@linkcode credentials} has stored for the QEMU
-   * object `id`.
-   */
-  async hasKey(id: string, key: string): Promise<boolean> {
-    return await readIfThere(`${this.dir}/${id}/keys.psk`) === `qemu:${key}\n`;
-  }
-
-  /**
    * Lets a group read the daemon's files, and write `errors` and `ready`. All files remain owned by root, so
    * the agent can still trust their paths.
    */

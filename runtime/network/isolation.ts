@@ -15,7 +15,6 @@ import {
   tableName,
 } from "./ruleset.ts";
 import { ALL_NETWORKS } from "./egress/cluster_networks.ts";
-import { hasNameServerChains } from "./egress/name_server.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { Nft } from "./nft.ts";
 import type { Routed } from "./routing.ts";
@@ -42,8 +41,6 @@ export class Isolation {
   /** The containers for which the nft table has isolation rules, by IP address. */
   #containers = new Map<string, IsolatedContainer>();
   #routed: Routed = [];
-  /** Whether queries still go to port 53, on which the proxy of release 0.4.0 answers them during an upgrade. */
-  #hasOldNameServer = false;
   /** The nft rules that all containers share, as nft listed them after the last {@linkcode apply}. */
   #rules?: string;
   /** Bodies of the chains that contain the rules of a single container, by chain name, as nft listed them. */
@@ -84,7 +81,6 @@ export class Isolation {
       // nodes.
       const earlier = await this.#nft.list({ signal });
       this.#access = parseListing(earlier ?? "").access;
-      this.#hasOldNameServer = earlier !== undefined && !hasNameServerChains(earlier);
     }
     this.#containers = new Map(containers.map((container) => [container.address, container]));
     await this.#nft.change(
@@ -95,7 +91,6 @@ export class Isolation {
         containers,
         access: this.#access,
         routed,
-        hasOldNameServer: this.#hasOldNameServer,
       }),
       signal,
     );
@@ -106,13 +101,6 @@ export class Isolation {
     // then restores the table.
     this.#rules = listing === undefined ? undefined : rules;
     this.#chains = chains;
-  }
-
-  /** Redirects DNS queries to this build's name server, if they still go to the name server of release 0.4.0. */
-  async redirectQueries(containers: readonly IsolatedContainer[]): Promise<void> {
-    if (!this.#hasOldNameServer) return;
-    this.#hasOldNameServer = false;
-    await this.apply(containers);
   }
 
   /**

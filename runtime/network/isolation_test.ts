@@ -1,8 +1,5 @@
 import assert from "node:assert/strict";
-import type { RunCommand } from "../lib/command.ts";
-import { hasNameServerChains, nameServerChains } from "./egress/name_server.ts";
-import { GroupCommit, Isolation } from "./isolation.ts";
-import { parseSubnet } from "./subnet.ts";
+import { GroupCommit } from "./isolation.ts";
 
 Deno.test("changes that arrive during a transaction are committed together", async () => {
   const transactions: string[] = [];
@@ -26,23 +23,4 @@ Deno.test("a change that fails does not affect the others of its transaction", a
   assert.deepEqual(results.map(({ status }) => status), ["fulfilled", "fulfilled", "rejected", "fulfilled"]);
   assert.match(String((results[2] as PromiseRejectedResult).reason), /invalid: x$/);
   assert.deepEqual(committed, ["a", "b", "c"]);
-});
-
-Deno.test("queries stay with the name server of 0.4.0 until the new one listens", async () => {
-  /** Returns whether queries are redirected after the first change of the table, and once the name server listens. */
-  const redirections = async (table?: string) => {
-    const run: RunCommand = ({ stdin }) => {
-      if (typeof stdin === "string") table = stdin;
-      const missing = { code: 1, stdout: "", stderr: "No such file or directory" };
-      return Promise.resolve(table === undefined ? missing : { code: 0, stdout: table, stderr: "" });
-    };
-    const isolation = new Isolation({ subnet: parseSubnet("10.88.0.0/24"), run });
-    await isolation.apply([]);
-    const atFirst = hasNameServerChains(table!);
-    await isolation.redirectQueries([]);
-    return [atFirst, hasNameServerChains(table!)];
-  };
-  assert.deepEqual(await redirections("table inet old {}"), [false, true]);
-  assert.deepEqual(await redirections(nameServerChains("10.88.0.1")), [true, true]);
-  assert.deepEqual(await redirections(), [true, true]);
 });

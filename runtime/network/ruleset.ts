@@ -90,8 +90,6 @@ export interface RulesetOptions {
    * addresses.
    */
   proxyHosts?: readonly string[];
-  /** Whether the name server listens on port 53 itself, as in release 0.4.0, so that queries need no redirection. */
-  hasOldNameServer?: boolean;
 }
 
 /**
@@ -207,7 +205,7 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
     type nat hook prerouting priority dstnat - 5; policy accept;
     iifname @veths ${toDns} dnat ip to ${subnet.gateway}
   }
-${options.hasOldNameServer ? "" : nameServerChains(subnet.gateway)}  chain untranslated {
+${nameServerChains(subnet.gateway)}  chain untranslated {
     type nat hook prerouting priority dstnat + 10; policy accept;
     ${toVirtual} iifname @veths goto rejected
     iifname @veths fib daddr . mark oif missing fib daddr type != local goto rejected

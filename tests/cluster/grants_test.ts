@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readDataFormat } from "../../agent/node/data_format.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -255,17 +254,4 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
       /Node n3 may still have grants of "home"/,
     );
   });
-});
-
-Deno.test("a deployed mount of / keeps the node from going back to 0.4.0", async () => {
-  await using cluster = await startMountingNodes(["n1"]);
-  const { nodes: [{ running, dataDir }], dir } = cluster;
-  const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
-  const exporter = { image: `exporter@sha256:${"0".repeat(64)}`, healthcheck, volumes: ["/:/host:ro"] };
-  write(`${dir}/metrics/compose.yaml`, JSON.stringify({ services: { exporter } }));
-  const env = { HYPERCORE_API: `127.0.0.1:${running.apiAddress.port}`, HYPERCORE_DATA_DIR: dataDir };
-  const world = { env, files: { [`${dataDir}/${TOKEN_FILE}`]: "root" } };
-  const { code, err } = await runCli(["up", "--yes", "-f", `${dir}/metrics/compose.yaml`], world);
-  assert.equal(code, 0, err);
-  await until("the data format has risen", async () => await readDataFormat(dataDir) === "4");
 });

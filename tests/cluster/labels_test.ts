@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { ANN } from "../../agent/proxy/testing/users.ts";
-import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { AppStore, REVISION } from "../../agent/apps/store/app_store.ts";
+import { decodeRevision, encodeRevision } from "../../agent/apps/store/revision_encoding.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
 import { copiedVariables } from "../../agent/spec/docker/routing_variables.ts";
@@ -136,20 +137,20 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     await write(LABELS);
   });
 
-  await t.step("Compose files from the CLI of 0.4.0, which dropped labels, are not listed", async () => {
-    const application = { name: "shop", services: [{ name: "web", template: TEMPLATE }], project: {} };
-    await cli("up");
-    await Array.fromAsync(apps.deploy({ application }, AS_ROOT));
-    assert.equal(listed(), undefined);
-  });
-
   const site = { domain: "shop.test", path: "/" };
   const desk = { ...site, path: "/desk", users: [ANN], allow: ["10.0.0.0/8"], stripPrefixes: ["/desk"] };
-  /** Deploys routes as the CLI of 0.4.0 did after it had translated labels. */
-  const deployTranslated = (...routes: object[]) => {
+  /** Stores routes as 0.4.0 did after it had translated labels. */
+  const deployTranslated = async (...routes: object[]) => {
     const template = { ...TEMPLATE, labels: PUBLIC, routing: { port: 3000, routes } };
     const application = { name: "shop", services: [{ name: "web", template }], project: {} };
-    return Array.fromAsync(apps.deploy({ application }, AS_ROOT));
+    await Array.fromAsync(apps.deploy({ application }, AS_ROOT));
+    const { records } = node.running;
+    for (const record of records.list(`${REVISION}shop/`)) {
+      const revision = decodeRevision(records.open(record));
+      for (const { service } of revision.services) service!.isListed = undefined;
+      await records.put(record.key, encodeRevision(revision), { isSecret: true });
+    }
+    assert.equal(listed(), undefined);
   };
 
   await t.step("up does not drop translated routes, and prints routes with the same rules", async () => {

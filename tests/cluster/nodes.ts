@@ -279,7 +279,6 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       resetClients: done,
       resetConnections: done,
       setClusterNetworks: done,
-      redirectQueries: done,
       setPeerSubnets: done,
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),

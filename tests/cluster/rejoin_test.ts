@@ -111,7 +111,7 @@ Deno.test("a node that lost its records fetches them from the members that it kn
   await until("they see each other", () => [n1, again].every((node) => alive(node) === "n1,n2"));
 });
 
-Deno.test("with --insecure, a node keeps its keys, and does not leave its open peers", async ({ step }) => {
+Deno.test("with --insecure, a node keeps its keys until they are removed", async ({ step }) => {
   await using undo = new AsyncDisposableStack();
   const insecure = (kept: TestNodeOptions) => ({
     ...kept,
@@ -123,16 +123,12 @@ Deno.test("with --insecure, a node keeps its keys, and does not leave its open p
   const kept = { n1: await keptNode(undo), n2: await keptNode(undo) };
   const both = (change: (kept: TestNodeOptions) => TestNodeOptions) =>
     startNodes(["n1", "n2"], (name) => change(kept[name as "n1" | "n2"]));
-  const startN1 = () => startNodes(["n1"], () => insecure(kept.n1));
   await (await both((each) => each))[Symbol.asyncDispose]();
 
-  await step("it does not start while a member runs without keys", async () => {
+  {
     await using cluster = await both(asBefore);
-    const [n1] = cluster.nodes;
-    await n1.running.records.put("secret/marker", new Uint8Array([7]), { isSecret: true });
-    await n1.running[Symbol.asyncDispose]();
-    await assert.rejects(startN1(), /nodes that run without keys \(127\..* move .*cluster\.keyring/);
-  });
+    await cluster.nodes[0].running.records.put("secret/marker", new Uint8Array([7]), { isSecret: true });
+  }
 
   await step("the founder and the joiner use their keys, and read what they stored without", async () => {
     await using cluster = await both(insecure);
@@ -144,10 +140,7 @@ Deno.test("with --insecure, a node keeps its keys, and does not leave its open p
     assert.deepEqual([...records.open(records.get("secret/marker")!)], [7]);
   });
 
-  await step("a peer that has never had keys counts even while it is down", async () => {
-    const open = await startNodes(["n1", "n3"], (name) => name === "n1" ? asBefore(kept.n1) : {});
-    await open[Symbol.asyncDispose]();
-    await assert.rejects(startN1(), /nodes that run without keys/);
+  await step("a node whose keys were removed runs without keys", async () => {
     await Deno.remove(`${kept.n1.config!.dataDir}/${SECRETS_FILE}`);
     const config = { ...TEST_CONFIG, ...insecure(kept.n1).config };
     const options = { identity: memoryIdentity(), log: silentLog, signal: new AbortController().signal };

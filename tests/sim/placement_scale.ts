@@ -168,7 +168,7 @@ export async function measureSpread(
       const id = await round.next();
       await travel();
       if (counts[+id] <= (round.conditions.maxWorkloads ?? Infinity)) return void counts[+id]++;
-      round.handleLimitRejection(id, new RuntimeError("conflict", MORE_WORKLOADS));
+      round.handleLimitRejection(id, new RuntimeError("conflict", MORE_WORKLOADS, { tag: "offer-outdated" }));
     }
   }));
   return { counts, refusals };

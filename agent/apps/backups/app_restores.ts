@@ -195,7 +195,7 @@ export class AppRestores {
     if (recorded.length === 0 && !run.acceptsUnknownImages) {
       const reason =
         "the restore point does not record its images, so the services could start on the data of another version; " +
-        `"hypercore backup restore --yes" confirms that, with a command line newer than 0.4.0`;
+        '"hypercore backup restore --yes" confirms that';
       throw refusal(action, "precondition", reason);
     }
     const stopped = new StoppedServices(application, {

@@ -3,8 +3,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ChangeGrantsRequest } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { entryFor, isClusterGrant, splitEntry } from "../../../runtime/access/allowlist.ts";
-import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { clusterGrants, requireClusterGrants } from "../../spec/grants.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
@@ -18,26 +16,21 @@ export const MAX_GRANTS = 256;
 export interface GrantsContext {
   nodeId: string;
   store: Pick<AppStore, "folders" | "allDirectories" | "putDirectories">;
-  core: Pick<ClusterCore, "nodes" | "isMember">;
   locks: Pick<AppLocks, "take">;
 }
 
 /**
  * Throws `precondition` if a service needs a cluster-wide grant (a permission, such as for a host path) that
- * its application lacks, or that a member's release does not support. `pending` lists grants that count as
- * given; see `DeployRequest.pending_grants`.
+ * its application lacks. `pending` lists grants that count as given; see `DeployRequest.pending_grants`.
  */
 export function checkGrants(
   template: VmSpawnRequest,
-  { store, core, application, action, pending = [] }: Pick<GrantsContext, "store" | "core"> & {
+  { store, application, pending = [] }: Pick<GrantsContext, "store"> & {
     application: string;
-    action: string;
     pending?: readonly string[];
   },
 ): void {
-  const [grant] = clusterGrants(template);
-  if (grant === undefined) return;
-  requireUpgraded(core, { action, feature: `"${grant}"` });
+  if (clusterGrants(template).length === 0) return;
   requireClusterGrants(template, {
     application,
     granted: [...store.folders(application).grants, ...pending],
@@ -51,7 +44,7 @@ export function checkGrants(
  */
 export async function changeGrants(
   { added, removed }: Pick<ChangeGrantsRequest, "added" | "removed">,
-  { store, core, locks, nodeId, ...options }: GrantsContext & ChangeOptions,
+  { store, locks, nodeId, ...options }: GrantsContext & ChangeOptions,
 ): Promise<string[]> {
   const action = "change the grants";
   requireRoot(options.client, action);
@@ -59,7 +52,6 @@ export async function changeGrants(
   if (entries.some(({ application, what }) => application === undefined || !isClusterGrant(what))) {
     throw refusal(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
   }
-  if (added.length > 0) requireUpgraded(core, { action, feature: `"${splitEntry(added[0]).what}"` });
   for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
     const lock = await locks.take(name, { action, ...options });
     try {

@@ -1,17 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import {
-  NodeStateResponseSchema,
-  VmSpawnRequestSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type AppFolders, AppFoldersSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { fake } from "../../../tests/support/fake.ts";
-import type { NodeSummary } from "../../cluster/core/reads.ts";
-import { TAG } from "../../cluster/core/tags.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { LOCAL } from "../../rpc/principal.ts";
 import { checkHostRole, needsAdmin } from "../../spec/host/host_privileges.ts";
-import { changeGrants, checkGrants, MAX_GRANTS } from "./app_grants.ts";
+import { changeGrants, MAX_GRANTS } from "./app_grants.ts";
 
 const PROXY = create(VmSpawnRequestSchema, { mounts: [{ type: "docker-socket", target: "/docker.sock" }] });
 
@@ -24,8 +18,7 @@ function newContext() {
     putDirectories: (name: string, value: AppFolders) => Promise.resolve(void stored.set(name, value)),
   };
   const lock = { release: () => Promise.resolve() } as Lock;
-  const core = { nodes: () => [], isMember: () => true };
-  return { nodeId: "n1", store, core, locks: { take: () => Promise.resolve(lock) } };
+  return { nodeId: "n1", store, locks: { take: () => Promise.resolve(lock) } };
 }
 
 Deno.test("no token can give a grant, and only an administrator controls a service with the socket", async () => {
@@ -46,39 +39,4 @@ Deno.test("the cluster stores only a limited number of grants, and none for a si
   for (const entry of ["app:media:privileged", "docker-socket"]) {
     await assert.rejects(add([entry]), /each must be/);
   }
-});
-
-Deno.test("no grant is stored while a member runs 0.4.0, but one can be withdrawn", async () => {
-  const header = create(NodeStateResponseSchema);
-  const old = fake<NodeSummary>({
-    id: "n2",
-    name: "n2",
-    life: "live",
-    header,
-    kind: "hypercore",
-    isSelf: false,
-  });
-  const context = { ...newContext(), core: { nodes: () => [old], isMember: () => true } };
-  const entries = ["app:edge:docker-socket"];
-  await assert.rejects(changeGrants({ added: entries, removed: [] }, context), /first upgrade n2$/);
-  assert.equal(context.store.allDirectories().size, 0);
-  assert.deepEqual(await changeGrants({ added: [], removed: entries }, context), []);
-});
-
-Deno.test("the socket is rejected until all members are upgraded, even those that are down", () => {
-  const node = (name: string, life: NodeSummary["life"], tags = {}) => {
-    const header = create(NodeStateResponseSchema, { tags });
-    return fake<NodeSummary>({ id: name, name, life, header, kind: "hypercore", isSelf: false });
-  };
-  const check = (nodes: NodeSummary[]) => {
-    const deployment = { application: "edge", action: 'deploy "edge"', pending: ["docker-socket"] };
-    const core = { nodes: () => nodes, isMember: (id: string) => id !== "n3" };
-    checkGrants(PROXY, { ...newContext(), ...deployment, core });
-  };
-  const harmless = [node("n2", "live", { [TAG.featureLevel]: "1" }), node("n3", "left")];
-  check(harmless);
-  assert.throws(
-    () => check([...harmless, node("n4", "live"), node("n5", "failed"), node("n6", "left")]),
-    /first upgrade n4, n5, n6$/,
-  );
 });

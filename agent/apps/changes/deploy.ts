@@ -50,8 +50,6 @@ export interface DeployOptions
   only?: readonly string[];
   /** Names of services whose replicas are replaced even if nothing has changed. */
   recreated?: readonly string[];
-  /** Whether the services come from Compose files that the CLI of 0.4.0 has read, which dropped some labels. */
-  mayLackLabels?: boolean;
 }
 
 /**
@@ -86,7 +84,7 @@ export class Deployer {
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
       declaredMinCopies: undefined,
-      isListed: options.mayLackLabels ? undefined : true,
+      isListed: true,
     }));
     checkCopies(copies, minCopies);
     checkTokenSources(application.sources, { client: options.client, action });
@@ -113,7 +111,7 @@ export class Deployer {
         ? replaced(declared, { current, only })
         : this.#merged(declared, { ...application, current, only, merge, action });
       const { services: all, isChosen } = selection;
-      if (current !== undefined && !options.mayLackLabels) {
+      if (current !== undefined) {
         requireTranslatedRoutes(all, { before: servicesOf(current), action });
       }
       const kept = all.map(({ name }) => name).filter((service) => !isChosen(service));

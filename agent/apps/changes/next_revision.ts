@@ -132,7 +132,7 @@ export function nextRevision(
       // must not fail for all services because one has lost a grant; that service's start is rejected instead.
       if (client !== undefined) {
         const pending = isDryRun ? pendingGrants : [];
-        checkGrants(template, { store, core, application: name, action: next.author.action, pending });
+        checkGrants(template, { store, application: name, pending });
       }
     }
     // A service with host privileges needs an image that is pinned to a digest. Check that now. The placement

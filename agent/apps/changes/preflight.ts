@@ -24,7 +24,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../../scheduling/placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../../scheduling/placement/offers.ts";
 import type { Eligibility, Placer } from "../../scheduling/placement/placer.ts";
-import { hasData, hasPlacement, pinnedDirectories } from "../../spec/directories.ts";
+import { hasPlacement, pinnedDirectories } from "../../spec/directories.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { FreeCapacity } from "../core/packing.ts";
@@ -121,8 +121,6 @@ interface RolloutChanges {
    * update.
    */
   yielding: ListedInstance[];
-  /** The running replicas of services that the new revision no longer has. */
-  removed: ListedInstance[];
 }
 
 /** What a revision stores for its rollout, besides the nodes of the replicas. See `AppRevision`. */
@@ -294,7 +292,7 @@ export class Preflight {
       return withoutSecrets(withoutVolumes(request));
     });
     const others = core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
-    const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
+    const question = { requests, starts: [], replaced: [], ending: [], yielding: [], signal };
     // Ask the other nodes whether they could run these services after a failover. If a node is not asked or
     // does not respond, assume that it could.
     const answers = await Promise.all(
@@ -378,10 +376,7 @@ export class Preflight {
         awaitsData: lostNodeId !== undefined || moving !== undefined,
       });
     }
-    const removed = replaced.filter(({ workload }) =>
-      !desired.some(({ release }) => release.service!.name === workload.sourceRequest?.replica?.service)
-    );
-    return { starts, replaced, ending: [...ending], yielding, removed };
+    return { starts, replaced, ending: [...ending], yielding };
   }
 
   /**
@@ -461,14 +456,8 @@ export class Preflight {
       const sharedData: SharedData[] = [];
       for (const [at, replicas] of services.entries()) {
         const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
-        const { name: service, template } = replicas[0].service;
-        // Find the removed services whose files the new service would also use. A node with an older version
-        // cannot compare their mounts. For such a node, assume that every removed service with data there
-        // shares files with the new one.
-        const earlier = answer.hasComparedMounts || !hasData(template!)
-          ? servicesOnSameData
-          : servicesWithData(options.removed, nodeId);
-        for (const earlierService of earlier) {
+        const service = replicas[0].service.name;
+        for (const earlierService of servicesOnSameData) {
           if (this.#isEvident(replicas[0].eligibility.request, earlierService)) continue;
           sharedData.push(create(SharedDataSchema, { service, earlierService }));
         }
@@ -556,12 +545,6 @@ function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Me
       throw serviceError(error, { service, action });
     }
   });
-}
-
-/** Returns the service names of the given instances that have data on the node `nodeId`. */
-function servicesWithData(instances: readonly ListedInstance[], nodeId: string): string[] {
-  return instances.filter((each) => each.nodeId === nodeId && hasData(each.workload.sourceRequest!))
-    .map(({ workload }) => workload.sourceRequest!.replica!.service);
 }
 
 interface Measured {

@@ -109,7 +109,7 @@ export class LeftVolumes {
       }
     } catch (error) {
       const reason = `no mirror has taken over ${volumes.join(" and ")}: ${reasonOf(error)}`;
-      throw refusal(action, "unavailable", `${reason}. Try again, after upgrading any node that runs 0.4.0`);
+      throw refusal(action, "unavailable", `${reason}. Try again`);
     }
     const source = mirror ?? from;
     try {

@@ -112,7 +112,7 @@ export class ServiceJobs {
       services: [...before.filter((each) => each.name !== given.name), lasting],
     }, action);
     checkImages(application, action);
-    checkGrants(given.template!, { store, core, application: name, action });
+    checkGrants(given.template!, { store, application: name });
     checkTokenSources(application.sources, { client: options.client, action });
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const guarded = await this.#guard(application, { ...options, action });

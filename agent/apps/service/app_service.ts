@@ -45,7 +45,6 @@ import {
 import type { ServiceJobs } from "../lifecycle/service_jobs.ts";
 import type { ReplicaStops } from "../lifecycle/replica_stops.ts";
 import { changeGrants, type GrantsContext } from "../changes/app_grants.ts";
-import { ALL_LABELS_HEADER } from "../../spec/labels.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { translatedRoutes } from "../changes/translated_routes.ts";
 
@@ -160,7 +159,6 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         backup,
         copies,
         minCopies,
-        mayLackLabels: application.project !== undefined && !context.requestHeader.has(ALL_LABELS_HEADER),
       };
       const protectionsBefore = rollouts.protections.wanted(application.name);
       let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });

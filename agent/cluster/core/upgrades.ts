@@ -41,12 +41,12 @@ export function membersBelow(core: Pick<ClusterCore, "nodes" | "isMember">, leve
 }
 
 /**
- * Throws `precondition` if a member is below the feature `level`, and so would ignore or reject `feature`. By default,
- * that is release 0.4.0. `action` and `feature` are for the message, such as `deploy "shop"` and `"docker-socket"`.
+ * Throws `precondition` if a member is below the feature `level`, and so would ignore or reject `feature`.
+ * `action` and `feature` are for the message, such as `recover` and `this backup`.
  */
 export function requireUpgraded(
   core: Pick<ClusterCore, "nodes" | "isMember">,
-  { action, feature, level = 1 }: { action: string; feature: string; level?: number },
+  { action, feature, level }: { action: string; feature: string; level: number },
 ): void {
   const outdated = membersBelow(core, level);
   if (outdated.length === 0) return;

@@ -79,6 +79,6 @@ function startDetail(before: WorkloadState, after: WorkloadState): string {
 }
 
 /** Returns whether a sleeping workload has received a request, but its node lacks the capacity to wake it. */
-export function failsToWake(state: Pick<WorkloadState, "status" | "reason">): boolean {
+export function failsToWake(state: Pick<WorkloadState, "status" | "reasonCode">): boolean {
   return state.status === "sleeping" && hasReason(state, "cannot-wake");
 }

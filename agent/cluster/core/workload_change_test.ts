@@ -17,7 +17,11 @@ Deno.test("rule 5b: workload events are derived from states", () => {
   assert.deepEqual(changeOf(backingOff, again), { type: "started", detail: "restart 1" });
   const asleep = workload("aaaaaaaaaaaa", { status: "sleeping", reason: "no requests for 60 s" });
   assert.deepEqual(changeOf(running, asleep), { type: "sleeping", detail: "no requests for 60 s" });
-  const stuck = workload("aaaaaaaaaaaa", { status: "sleeping", reason: "it cannot wake" });
+  const stuck = workload("aaaaaaaaaaaa", {
+    status: "sleeping",
+    reason: "it cannot wake",
+    reasonCode: "cannot-wake",
+  });
   assert.deepEqual(changeOf(asleep, stuck), { type: "wake-failed", detail: "it cannot wake" });
   assert.equal(changeOf(stuck, asleep), undefined, "its agent has restarted");
   assert.equal(changeOf(stuck, running)?.type, "woken");

@@ -39,11 +39,6 @@ export interface CaughtUp {
    * tell whom to trust, and has ignored the responses of all members.
    */
   disputed: string[];
-  /**
-   * Addresses of the nodes that responded that they run without cluster keys. Such responses are not
-   * authenticated.
-   */
-  withoutKeys: HostPort[];
 }
 
 /**
@@ -56,12 +51,10 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   const places = new Semaphore(MAX_CONCURRENT_REQUESTS);
   const denying: string[] = [];
   const reportingClone: string[] = [];
-  const withoutKeys: HostPort[] = [];
   const answers = await Promise.all(
     addresses.map((address) =>
       places.run(() => requestEnrolment(address, options)).catch((error) => {
         if (error instanceof EnrolError && error.refusal === "denied") denying.push(error.by ?? "");
-        else if (error instanceof EnrolError && error.refusal === "no-secret") withoutKeys.push(address);
         else if (error instanceof EnrolError && error.refusal === "clone") {
           reportingClone.push(error.by ?? "");
         } else {log.debug("cannot fetch the cluster's keys from a member", {
@@ -77,7 +70,7 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
       .map(({ key, writer }) => ({ target: key.slice(DENIED_PREFIX.length), writer, reporter }))
   );
   const { revoked, disputed } = judgeDenials(reported, addresses.length);
-  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed, withoutKeys };
+  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed };
   const isTrusted = (nodeId: string) => !revoked.has(nodeId) && isMember(nodeId);
   const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
   const received = () =>
@@ -88,7 +81,7 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   const valid = trusted();
   await merge(received());
   const cloneReports = new Set(reportingClone.filter(isTrusted)).size;
-  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed, withoutKeys };
+  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed };
 }
 
 function isDenial({ key }: Record): boolean {

@@ -69,11 +69,6 @@ export class EnrolledNodes {
     return !this.isEnforced || this.#options.allowsOriginals;
   }
 
-  /** Whether nodes that run the upstream Go implementation can join the cluster without enrolment. */
-  get isUpstreamAllowed(): boolean {
-    return this.#options.allowsOriginals;
-  }
-
   /** Reports whether a node must sign the states that it publishes. */
   mustSign(nodeId: string): boolean {
     return this.isEnforced && this.isMember(nodeId);

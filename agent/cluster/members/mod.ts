@@ -21,7 +21,7 @@ import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { catchUp, type CaughtUp } from "./catch_up.ts";
 import { describeClone, markAsClone, refuseClone } from "./clone_mark.ts";
 import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
-import { type ClusterSecrets, SECRETS_FILE } from "./cluster_secrets.ts";
+import type { ClusterSecrets } from "./cluster_secrets.ts";
 import type { Enrolment } from "./enrol_client.ts";
 import { EnrolServer } from "./enrol_server.ts";
 import { EnrolledNodes } from "./enrolled_nodes.ts";
@@ -30,7 +30,6 @@ import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
 import { KnownAddresses } from "./known_addresses.ts";
 import { memberDigest } from "./member_records.ts";
 import { FormerMemberError } from "./removal_mark.ts";
-import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { RELEASE_DIRECTORIES } from "../../spec/advice.ts";
 
 /** File with the last known addresses of the other members. */
@@ -69,11 +68,6 @@ export interface NodeKeys {
    * `Members.open` stores its content.
    */
   enrolment?: Enrolment;
-  /**
-   * Whether this node may have been running without cluster keys before it was upgraded from version 0.4.0.
-   * True if that version would have ignored the stored keys, given the same flags.
-   */
-  mayHaveRunOpen?: boolean;
 }
 
 /** The part of the gossip layer that {@linkcode Members} uses; see `SerfMember`. */
@@ -223,8 +217,7 @@ export class Members implements AsyncDisposable {
     if (!own.enrolled.isEnforced) return own;
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
     const asked = enrolment === undefined ? addresses.all.keys() : [];
-    const { isRevoked, cloneReports, disputed, withoutKeys } = await own.#catchUp(asked, START_ANSWER_MS);
-    if (options.keys.mayHaveRunOpen) own.#refuseOpenPeers(withoutKeys);
+    const { isRevoked, cloneReports, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
     if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
     if (isRevoked || own.enrolled.isDenied(node.id)) {
@@ -380,7 +373,7 @@ export class Members implements AsyncDisposable {
     const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
     if (addresses.length === 0) {
-      return { answers: [], isRevoked: false, cloneReports: 0, disputed: [], withoutKeys: [] };
+      return { answers: [], isRevoked: false, cloneReports: 0, disputed: [] };
     }
     using deadline = new AbortScope([], { timeoutMs });
     const outcome = await catchUp(addresses, {
@@ -431,26 +424,6 @@ export class Members implements AsyncDisposable {
         reason: reasonOf(error),
       });
     });
-  }
-
-  /**
-   * Throws an Error if other nodes of this cluster run without cluster keys. This node has keys, so it would
-   * lose contact with those nodes. Such nodes are those in `answered`, which have responded that they have no
-   * keys, and all known nodes that were never enrolled, even if they are down.
-   */
-  #refuseOpenPeers(answered: readonly HostPort[]): void {
-    const { enrolled } = this;
-    const unenrolled = [...this.#addresses.all].filter(([id]) =>
-      !enrolled.isMember(id) && !enrolled.isDenied(id)
-    );
-    const peers = new Set([...answered, ...unenrolled.map(([, address]) => address)].map(formatHostPort));
-    if (peers.size === 0) return;
-    throw new Error(
-      `Cannot start with --insecure: this node has a cluster's keys, which that flag no longer turns off. It would lose contact ` +
-        `with the nodes that run without keys (${someOf([...peers])}). ` +
-        "To require join tokens, restart all nodes without --insecure, and give a join token to each that never had one. " +
-        `To keep the cluster open to every machine, move ${this.#options.dataDir}/${SECRETS_FILE} out of its directory. Then upgrade again`,
-    );
   }
 
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {

@@ -7,7 +7,7 @@ import {
   MissingImageSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
-import { hasTag } from "../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
@@ -116,5 +116,5 @@ export class MissingImages {
 }
 
 function isGone(error: unknown): boolean {
-  return error instanceof RuntimeError && error.code === "not-found" && !hasTag(error, "other-platform");
+  return error instanceof RuntimeError && error.code === "not-found" && tagOf(error) !== "other-platform";
 }

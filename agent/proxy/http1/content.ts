@@ -203,16 +203,6 @@ export class ChunkScanner {
 
   constructor(private readonly maxLineBytes: number) {}
 
-  reset(): void {
-    this.done = false;
-    this.dataBytes =
-      this.#digits =
-      this.#lineBytes =
-      this.#size =
-        0;
-    this.#state = State.Size;
-  }
-
   /**
    * Parses `buffer[start, end)` and calls `onData` with each range of content. Returns `end`, or the offset after the size line of
    * the last chunk, where the trailers begin. Throws {@linkcode HttpError} 400 for invalid framing.

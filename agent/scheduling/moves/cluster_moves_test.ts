@@ -49,7 +49,11 @@ Deno.test("a moved workload is healthy only after its health check has passed", 
   const unhealthy = { status: "running", health: "unhealthy", healthReason: "exit code 1" };
   assert.equal(await healthFailure(starting, unhealthy), "exit code 1");
   assert.equal(
-    await healthFailure(checked, { status: "backing-off", reason: "ended: exit code 2" }),
+    await healthFailure(checked, {
+      status: "backing-off",
+      reason: "ended: exit code 2",
+      reasonCode: "exited",
+    }),
     "ended: exit code 2",
   );
 });

@@ -1,13 +1,12 @@
-import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import type { ServiceImpl } from "@connectrpc/connect";
 import { DrainService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { StoredDrain } from "../../cluster/state/durable.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { clientOfCall, onBehalfOf } from "../../rpc/principal.ts";
 import type { ClusterMoves } from "./cluster_moves.ts";
-import { checkUptime, type Mover, type MoveStep } from "./mover.ts";
+import { checkUptime, type MoveStep } from "./mover.ts";
 import type { NodeDrain } from "./node_drain.ts";
 
 /** Drains a node, given by name or id, and yields the steps. Throws `not-found` if the node is unknown. */
@@ -21,35 +20,25 @@ export interface DrainsOptions {
   nodeDrain: Pick<NodeDrain, "request">;
   network: Pick<PeerNetwork, "client">;
   states: Pick<StateFetcher, "catchUp">;
-  cluster: Pick<ClusterMoves, "node" | "cordon">;
-  mover: Pick<Mover, "drain">;
+  cluster: Pick<ClusterMoves, "node">;
 }
 
 /**
  * Returns the implementation of `hypercore node drain`. The drained node stores the drain and performs it; see
- * {@linkcode NodeDrain}. A node that runs 0.4.0 cannot, so this node then leads the moves for as long as the
- * client's call lasts.
+ * {@linkcode NodeDrain}.
  */
 export function drainAnyNode(
-  { nodeId: selfId, nodeDrain, network, states, cluster, mover }: DrainsOptions,
+  { nodeId: selfId, nodeDrain, network, states, cluster }: DrainsOptions,
 ): Drain {
   return async function* (node, options) {
     const { signal, minUptimeMs, by } = options;
     checkUptime(options);
     const nodeId = cluster.node(node).id;
     if (nodeId === selfId) return yield* nodeDrain.request({ minUptimeMs, by }, signal);
-    try {
-      const call = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
-      yield* network.client(DrainService, nodeId).drain({ minUptimeMs }, call);
-      // Let the client's next command see the outcome.
-      await states.catchUp(nodeId);
-    } catch (error) {
-      if (!(error instanceof RuntimeError) || ConnectError.from(error.cause).code !== Code.Unimplemented) {
-        throw error;
-      }
-      await cluster.cordon(nodeId, true, options);
-      yield* mover.drain(nodeId, options);
-    }
+    const call = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
+    yield* network.client(DrainService, nodeId).drain({ minUptimeMs }, call);
+    // Let the client's next command see the outcome.
+    await states.catchUp(nodeId);
   };
 }
 

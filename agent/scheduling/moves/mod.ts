@@ -195,7 +195,7 @@ export function openMoves(options: MovesOptions): Moves {
     })],
     operations,
     mover,
-    drain: drainAnyNode({ nodeId, nodeDrain, network, states, cluster: operations, mover }),
+    drain: drainAnyNode({ nodeId, nodeDrain, network, states, cluster: operations }),
     failingVolumes,
     explicitMove: explicitMove(mover, { view, apps, volumeRecords }),
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),

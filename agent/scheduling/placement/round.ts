@@ -10,7 +10,7 @@ import { allocatedBytes } from "../../spec/resources.ts";
 import { hasData } from "../../spec/directories.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import { hasTag } from "../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import type { JudgedRequest } from "./cluster_policies.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
@@ -222,7 +222,7 @@ export class Round {
   handleLimitRejection(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
-    if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
+    if (maxWorkloads !== undefined && tagOf(error) === "offer-outdated") {
       // The chosen node rejected the start, because it has more workloads than when it offered to run this
       // one. The cause may be other placements by the local node that began later but arrived first. Those
       // have already assumed that this workload runs there, so retry the same node once with a higher limit

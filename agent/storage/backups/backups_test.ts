@@ -35,6 +35,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
         new RuntimeError(
           "exhausted",
           `Cannot store a file on ${nodeId}: the disk of the node is nearly full`,
+          { tag: "backup-disk-full" },
         ),
       )
       : Promise.resolve();

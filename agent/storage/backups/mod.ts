@@ -4,7 +4,6 @@
  * stores the repositories of other nodes (repository_store.ts), which integrity/ verifies and repairs.
  */
 
-import { Code, ConnectError } from "@connectrpc/connect";
 import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
@@ -204,19 +203,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     inPlace,
     async recreate(request, { nodeId: to, signal }) {
       if (to === nodeId) return await recreateHere(request, signal);
-      try {
-        return await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT });
-      } catch (cause) {
-        if (!(cause instanceof RuntimeError) || ConnectError.from(cause.cause).code !== Code.Unimplemented) {
-          throw cause;
-        }
-        const reason = `node "${
-          view.node(to).name
-        }" runs a version that cannot create a deleted volume again; upgrade that node first`;
-        throw new RuntimeError("precondition", `Cannot restore volume "${request.name}": ${reason}`, {
-          cause,
-        });
-      }
+      return await network.client(JointService, to).recreate(request, { signal, timeoutMs: NO_TIMEOUT });
     },
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {

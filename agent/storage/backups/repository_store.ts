@@ -19,7 +19,7 @@ import {
   syncDirectory,
   writeAtomically,
 } from "../../../runtime/lib/files.ts";
-import { hasTag, type Tagged } from "../../../runtime/lib/error_tags.ts";
+import { type Tagged, tagOf } from "../../../runtime/lib/error_tags.ts";
 import { readSpare, reconcile, writeSpare } from "./integrity/spares.ts";
 import { readBack, type ReadBackOptions } from "./integrity/stored_files.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
@@ -342,7 +342,7 @@ export async function mirrorRepository(
 
 /** Reports whether a write to this or another node's repositories failed for lack of disk space, and not because of another limit. */
 export function isDiskFull(error: unknown): boolean {
-  return error instanceof RuntimeError && error.code === "exhausted" && hasTag(error, "backup-disk-full");
+  return error instanceof RuntimeError && error.code === "exhausted" && tagOf(error) === "backup-disk-full";
 }
 
 function hasSpare({ type }: FileName): boolean {

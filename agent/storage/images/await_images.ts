@@ -7,7 +7,7 @@ import { failoverOf } from "../../spec/failover.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isSingleImage } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { hasTag } from "../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { spareImageNodes, type SpareImagesOptions } from "./spare_images.ts";
@@ -92,7 +92,7 @@ async function download(
     signal.throwIfAborted();
     // Do not warn if the image does not fit the node's CPU architecture. That node then only stores the
     // volumes' data, and `hypercore check` reports if no other node could run the workload.
-    if (hasTag(error, "other-platform")) return undefined;
+    if (tagOf(error) === "other-platform") return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
     return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to pull it: ${
       reasonOf(error)

@@ -2,7 +2,7 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { TAG } from "../../cluster/core/tags.ts";
-import { hasTag } from "../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import type { Images } from "./images.ts";
 
 /**
@@ -75,8 +75,10 @@ export class ImagePlatforms {
       // digest, every failure does, because an image loaded from an archive can list a platform whose data no
       // node has. Without a digest, only a platform mismatch does, because the image may just not be built
       // yet.
-      result.refusal = digest !== undefined || hasTag(error, "other-platform") ? reasonOf(error) : undefined;
-      isFinal &&= hasTag(error, "other-platform");
+      result.refusal = digest !== undefined || tagOf(error) === "other-platform"
+        ? reasonOf(error)
+        : undefined;
+      isFinal &&= tagOf(error) === "other-platform";
     }
     if (!isFinal) result.untilMs = performance.now() + RESULT_MS;
   }

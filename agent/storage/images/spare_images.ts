@@ -18,7 +18,7 @@ import type { Images } from "./images.ts";
 import type { MemberImages } from "./member_images.ts";
 import { spareCandidates } from "./spare_candidates.ts";
 import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
-import { hasTag } from "../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
 /** Number of nodes that keep an image that no registry has, or that belongs to an application with mirrored volumes. */
@@ -141,7 +141,9 @@ export class SpareImages {
     } catch (error) {
       signal.throwIfAborted();
       // A digest never gains a variant for this node's CPU, and nothing fails over to a node that cannot run it.
-      if (hasTag(error, "other-platform")) return void this.#kept.set(version, { dueMs: Infinity, failures });
+      if (tagOf(error) === "other-platform") {
+        return void this.#kept.set(version, { dueMs: Infinity, failures });
+      }
       const delayMs = backoffMs(failures, { firstMs: SPARE_INTERVAL_MS, maxMs: SPARE_AGAIN_MS });
       this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
       log.warn("cannot fetch an image that this node would need for a failover", {

@@ -101,7 +101,7 @@ export async function startServiceJob(
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   allowed.defer(await giveGrants(mounts.grants, mounting));
-  const code = await provide(read, { name, dependencies, known, action, options, api, io });
+  const code = await provide(read, { name, dependencies, action, options, api, io });
   // Keep the new entries in the node's mount allowlist even if the job fails, because the services that it
   // depends on may use the same paths.
   allowed.move();
@@ -221,10 +221,9 @@ async function askForJob(
  */
 async function provide(
   project: ComposeApplication,
-  { name, dependencies, known, action, options, api, io }: {
+  { name, dependencies, action, options, api, io }: {
     name: string;
     dependencies: string[];
-    known: Mounting["known"];
     action: string;
     options: DeployOptions;
     api: Api;
@@ -246,14 +245,11 @@ async function provide(
     dependencies.includes(name) && ready < replicas
   ).map(({ name }) => name);
   if (code !== exitCode.ok || services.length === 0) return code;
-  // Set the request field `areDependencies` only for newer agents. An agent of version 0.4.0 would reject the
-  // field if the API token has a limited scope.
-  const areDependencies = known.featureLevel > 0;
   return await followRollout({
     api,
     application,
     action,
-    call: (call) => api.client(AppService).start({ application, services, areDependencies }, call),
+    call: (call) => api.client(AppService).start({ application, services, areDependencies: true }, call),
   }, io);
 }
 

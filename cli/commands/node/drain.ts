@@ -50,19 +50,19 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
   const uncordon = commandLine`hypercore node uncordon ${node}`;
   const preview = await fetchPreview(() => api.client(PreviewService).drain({ node }), { api, action });
   using interrupt = untilInterrupted(io);
-  let isStored: boolean | undefined;
+  let isDraining = false;
   async function* steps() {
     const request = { node, minUptimeMs: options.minUptime };
     try {
       for await (const step of api.client(ClusterAdminService).drain(request, interrupt.callOptions)) {
         // Wait for the first step, so that a rejected drain prints only its error.
-        if (isStored === undefined && preview !== undefined) await printPreview(preview, io);
-        isStored = step.isStored;
+        if (!isDraining && preview !== undefined) await printPreview(preview, io);
+        isDraining = true;
         yield step;
       }
     } catch (error) {
       // The drain itself has ended, because the node was uncordoned.
-      if (ConnectError.from(error).code === Code.FailedPrecondition) isStored = undefined;
+      if (ConnectError.from(error).code === Code.FailedPrecondition) isDraining = false;
       throw error;
     }
   }
@@ -71,13 +71,13 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
     return await follow(steps(), { action, done, api, json: options.json }, io);
   } catch (error) {
     if (!(error instanceof CommandError)) throw error;
-    const failure = interrupt.error(isStored ? `Cannot follow the drain of "${node}"` : action, () => error);
-    if (isStored === undefined && !interrupt.signal.aborted) throw failure;
-    const outlook = isStored === false
-      ? `The drain has ended, and ${node} stays cordoned`
-      : `The drain ${
-        isStored ? "continues" : "may continue"
-      } while workloads are left; see "hypercore check"`;
+    const failure = interrupt.error(
+      isDraining ? `Cannot follow the drain of "${node}"` : action,
+      () => error,
+    );
+    if (!isDraining && !interrupt.signal.aborted) throw failure;
+    const verb = isDraining ? "continues" : "may continue";
+    const outlook = `The drain ${verb} while workloads are left; see "hypercore check"`;
     const text = `${failure.message}. ${outlook}. To let ${node} keep and accept workloads, run: ${uncordon}`;
     throw new CommandError(text, failure.code, { cause: error });
   }

@@ -20,10 +20,8 @@ Deno.test("check exits as a monitoring plugin does, and shortens many similar li
     against({ loss: { check: () => ({ findings }) } }, ["check", ...args]);
   assert.deepEqual(await check([LOST, OK]), {
     code: 2,
-    // An agent of 0.4.0 sends no answers.
     out: [
       "CRITICAL: Nothing has failed, but the cluster is not prepared for the loss of a node.",
-      "This agent is too old to report whether data was lost, or how old the last backup is.",
       "",
       "Forecast (critical): Application shop: bad.",
       "  Fix: Act.",

@@ -51,7 +51,7 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
   const workloads = [
     { id: "w1", status: "failed", exitCode: 137, exitReason: "out of memory", reason: "out of memory" },
     { id: "w2", status: "running", exitReason: "unhealthy", restarts: 2 },
-    { id: "w3", status: "backing-off", exitCode: 1, reason: "ended: exit code 1" },
+    { id: "w3", status: "backing-off", exitCode: 1, reason: "ended: exit code 1", reasonCode: "exited" },
     { id: "w4", status: "backing-off", exitCode: 1, reason: "Cannot restart it: the disk is full" },
     { id: "w5", status: "unreachable", health: "healthy" },
   ];

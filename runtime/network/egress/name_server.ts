@@ -31,8 +31,3 @@ export function nameServerChains(gateway: string): string {
   }
 `;
 }
-
-/** Reports whether the listing of an nft table has the chains of {@linkcode nameServerChains}. The table of release 0.4.0 does not. */
-export function hasNameServerChains(listing: string): boolean {
-  return listing.includes("chain to_name_server {");
-}

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { ApiByCurl, IMAGE, REGISTRY, serveImages, startWithImage } from "../support/api_by_curl.ts";
 import { outlastAgent } from "../support/agent_absence.ts";
@@ -96,6 +97,7 @@ Deno.test("root in a workload is the node's only on request", async (t) => {
   assert.equal(await Deno.readTextFile(`${files}/0`), "changed\n");
 
   assert.match(await agent.ok("info"), /^userns +on$/m);
+  await until("the data format is 4", async () => await readDataFormat(agent.dataDir) === "4");
 
   await t.step("the agent prints only its log and shuts down gracefully on SIGTERM", async () => {
     await api.call("List", {});

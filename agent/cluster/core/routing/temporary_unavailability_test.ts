@@ -105,7 +105,6 @@ Deno.test("clients wait for a restart, but not for a workload that keeps crashin
 
 Deno.test("nobody waits for a service that is stopped, ended or new", () => {
   const ends = [
-    { status: "backing-off", reason: "stopped on request" }, // as 0.4.0 says it
     { status: "backing-off", reason: "in other words", reasonCode: "stopped-on-request" },
     ...["stopped", "completed", "failed"].map((status) => ({ status })),
   ];

@@ -26,10 +26,19 @@ function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {
 
 Deno.test("check fails with the cause while a service on a live node does not serve", () => {
   const rows: [string, State, Partial<NodeFacts>?][] = [
-    ["stopped with exit code 3", { status: "backing-off", exitCode: 3, reason: "ended: exit code 3" }],
+    ["stopped with exit code 3", {
+      status: "backing-off",
+      exitCode: 3,
+      reason: "ended: exit code 3",
+      reasonCode: "exited",
+    }],
     ["no such image", { status: "backing-off", exitCode: 3, reason: "no such image" }],
     ["out of memory", { status: "failed", exitReason: "out of memory" }],
-    ["no memory is left", { status: "sleeping", reason: "it cannot wake: no memory is left" }],
+    ["no memory is left", {
+      status: "sleeping",
+      reason: "it cannot wake: no memory is left",
+      reasonCode: "cannot-wake",
+    }],
     ["status 500", { ...RUNNING, health: "unhealthy", healthReason: "status 500" }],
     ["takes no writes", { ...RUNNING, stall: { reason: "it takes no writes" } }],
     ["cannot write to its disk", { ...RUNNING, sourceRequest: WITH_VOLUME }, { conditions: ["disk"] }],

@@ -11,6 +11,7 @@ const crashed = (crashes: number, more = {}) =>
     status: "backing-off",
     health: "",
     reason: "ended: exit code 1",
+    reasonCode: "exited",
     exitCode: 1,
     crashes,
     restarts: crashes - 1,

@@ -14,10 +14,9 @@ import type { ProjectKey } from "../../../current_project/stored_consent.ts";
 
 const ACTION = "Cannot find out whether the application's name is in use";
 /**
- * Error codes that count as "no information": the token may not make the call, the node does not implement
- * it, or the application does not exist.
+ * Error codes that count as "no information": the token may not make the call, or the application does not exist.
  */
-const UNANSWERED = [Code.PermissionDenied, Code.Unimplemented, Code.NotFound];
+const UNANSWERED = [Code.PermissionDenied, Code.NotFound];
 
 /**
  * Returns those of the given applications, volumes and networks that already exist in the cluster, and so may

@@ -210,7 +210,7 @@ async function linksOfOldRelease(
 function distrustReason(written: ResolvedPath | undefined, { isUnknown }: Writers): string | undefined {
   if (written === undefined) return undefined;
   return isUnknown
-    ? "this machine is a node, and only root or its upgraded agent can tell whether a workload could have written the project's files"
+    ? "this machine is a node, and only root or its agent can tell whether a workload could have written the project's files"
     : `a workload could have written ${written.path}`;
 }
 

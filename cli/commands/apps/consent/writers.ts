@@ -1,7 +1,6 @@
 /** Answers whether any workload, past or present, could have written a path of this machine. See docs/trust.md. */
 
 import { dirname } from "node:path";
-import { Code, ConnectError } from "@connectrpc/connect";
 import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -185,12 +184,9 @@ async function writersOnNode(
   }
   if (api === undefined || !isOnNode({ options, io })) return undefined;
   const { CoverService } = await import("../../../../proto/gen/hypercore/v1/cover_pb.ts");
-  try {
-    return (await api.client(CoverService).findWriters({ paths: [...paths] })).writers;
-  } catch (error) {
-    if (ConnectError.from(error).code === Code.Unimplemented) return undefined;
-    return api.failure("Cannot find out whether workloads can write the project's files")(error);
-  }
+  const { writers } = await api.client(CoverService).findWriters({ paths: [...paths] })
+    .catch(api.failure("Cannot find out whether workloads can write the project's files"));
+  return writers;
 }
 
 /** Tells whether this machine has a data directory, and whether the user can read it. */

@@ -14,7 +14,7 @@ import type { Interrupt } from "../../../interrupt.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
-import { hasTag } from "../../../../runtime/lib/error_tags.ts";
+import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import { copiesOf, minCopiesOf, protectionOf } from "../deployment/protection.ts";
 import type { RequiredSpace } from "./required_space.ts";
@@ -95,7 +95,7 @@ export async function requireSpace(
     await requiredSpace.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
       const { message } = apiError(action, api, error);
       const largest = largestFirst(all).find(({ label, path }) => label === path);
-      const advice = largest && hasTag(error, "volume-disk-full")
+      const advice = largest && tagOf(error) === "volume-disk-full"
         ? `; free some space, or leave out ${
           printable(largest.path)
         } or one of its subdirectories with --exclude-folder`

@@ -334,11 +334,8 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
       const { code } = ConnectError.from(error);
       // Remove the new paths from the allowlist again only if the agent has clearly rejected the change.
       // After any other failure, replicas may already mount these paths.
-      if (code === Code.FailedPrecondition || code === Code.Unimplemented) await withdraw();
-      if (code !== Code.Unimplemented) return api.failure(action)(error);
-      throw new CommandError(
-        `${action}: this agent is too old to follow a changed link; run "hypercore up" instead`,
-      );
+      if (code === Code.FailedPrecondition) await withdraw();
+      api.failure(action)(error);
     },
   );
   for (const { declared: { service, path }, resolved } of relinks) {

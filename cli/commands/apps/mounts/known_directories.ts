@@ -20,16 +20,13 @@ export function knownDirectories(
 
 /**
  * Removes the fields from a project that an older agent would reject from a scoped token. Release 0.5.0 lacks
- * `startFirst`, which is its default, and `discardsOutput`. Release 0.4.0 also lacks private labels. No proxy can miss them, because
- * the Docker socket does not list what 0.4.0 has deployed.
+ * `startFirst`, which is its default, and `discardsOutput`.
  */
 export function dropUnsupportedFields({ application }: ComposeApplication, known: GetFoldersResponse): void {
+  if (known.featureLevel >= 2) return;
   for (const service of application.services) {
-    if (known.featureLevel < 2) {
-      service.startFirst = false;
-      service.template!.discardsOutput = false;
-    }
-    if (known.featureLevel < 1) service.privateLabels = {};
+    service.startFirst = false;
+    service.template!.discardsOutput = false;
   }
 }
 

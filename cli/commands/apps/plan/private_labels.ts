@@ -16,8 +16,7 @@ export async function keepLabelsPrivate(
   { application }: ComposeApplication,
   { known, api, action }: { known: GetFoldersResponse; api: Api; action: string },
 ): Promise<void> {
-  // Release 0.4.0 has no private labels.
-  if (known.featureLevel === 0 || known.featureLevel >= SEALED_LABELS_LEVEL || !known.isDeployed) return;
+  if (known.featureLevel >= SEALED_LABELS_LEVEL || !known.isDeployed) return;
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   // Replicas that have ended count too, or an unchanged one-shot service would run again.
   const workloads = states.flatMap((state) => state.workloads)

@@ -3,7 +3,6 @@
  * labels, and tells the user how to proceed.
  */
 
-import { Code, ConnectError } from "@connectrpc/connect";
 import { DOCKER_NAMES, reliesOnLabels } from "../../../../agent/spec/labels.ts";
 import type { HttpRoute } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
@@ -30,13 +29,7 @@ export async function checkTranslatedRoutes(
     .filter((name) => services.length === 0 || services.includes(name));
   if (names.length === 0 || !known.isDeployed || application.merge?.keepsExisting) return;
   const stored = await api.client(AppService).getTranslatedRoutes({ application: application.name })
-    .catch((error) => {
-      if (ConnectError.from(error).code !== Code.Unimplemented) return api.failure(action)(error);
-      throw new CommandError(
-        `${action}: the agent runs version 0.4.0, and would drop any routes that were made from the labels of ` +
-          `${names.join(", ")}; upgrade the agent first, or deploy with version 0.4.0`,
-      );
-    });
+    .catch(api.failure(action));
   const dropped = stored.services.filter(({ name }) => names.includes(name)).map((service) => {
     // Use the service's key in the Compose file for the error message below. That key can differ from the
     // service's name in the cluster.
