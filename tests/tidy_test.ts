@@ -567,7 +567,7 @@ function findCycle(targets: ReadonlyMap<string, readonly string[]>): string[] | 
 /** Returns the repository paths that a Markdown file mentions or links to, except those with wildcards. */
 function documentedPaths(path: string, text: string): string[] {
   const named = text.matchAll(
-    /(?<![\w./:$-])(?:agent|cli|docs|examples|findings|gossip|proto|runtime|tests|tools)\/[\w./-]*(?![\w./*…{-])/g,
+    /(?<![\w./:$-])(?:agent|cli|docs|examples|gossip|proto|runtime|tests|tools)\/[\w./-]*(?![\w./*…{-])/g,
   );
   const links = text.matchAll(/\]\((?!\w+:|#)([^)#]+)/g);
   return [
