@@ -288,7 +288,7 @@ async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTo
 /**
  * Makes ext4 release the 2 MiB per CPU that it preallocates for small files, and that fstrim would skip. ext4
  * releases them when it runs out of space, so this briefly fills the file system.
- * See findings/fstrim-depends-on-cpus.sh.
+ * See tools/upstream-bugs/fstrim-depends-on-cpus.sh.
  */
 async function dropPreallocations(dir: string): Promise<void> {
   const args = [`--length=${(await diskLevelOf(dir)).total.bytes}`, `${dir}/filler`];

@@ -12,7 +12,7 @@ export const MAX_LAG_SAMPLES = 1_200;
  * Measures how late this thread's timers fire, until disposal.
  *
  * In Deno 2.9.6, `monitorEventLoopDelay` of node:perf_hooks reports microseconds even if the thread is blocked for a second. Remove
- * when findings/deno-event-loop-delay-blind.sh fails.
+ * when tools/upstream-bugs/deno-event-loop-delay-blind.sh fails.
  */
 export class EventLoopLag implements Disposable {
   readonly #ticks = everyTick(SAMPLE_MS, (lagMs) => this.record(lagMs));

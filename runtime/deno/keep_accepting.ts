@@ -17,7 +17,7 @@ interface Handle {
  * repeated `listen` on the same handle makes Deno watch the socket again, and has no other effect.
  *
  * Remove when a `net.Server` continues to accept connections after the error EMFILE.
- * See findings/deno-server-deaf-after-emfile.sh.
+ * See tools/upstream-bugs/deno-server-deaf-after-emfile.sh.
  */
 export function keepAccepting(server: net.Server): void {
   const ticks = everyTick(INTERVAL_MS, () => {

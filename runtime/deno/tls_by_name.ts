@@ -36,7 +36,7 @@ export interface TlsByNameOptions {
  *
  * `Deno.listenTls` has an internal option for SNI, and needs less CPU time. But in Deno 2.9.6, the handshake
  * then fails if the ClientHello arrives in parts, as the large ones of browsers do on slow links
- * (findings/deno-sni-needs-whole-hello.sh). `node:tls` has no backpressure, so this class reads from TCP only
+ * (tools/upstream-bugs/deno-sni-needs-whole-hello.sh). `node:tls` has no backpressure, so this class reads from TCP only
  * while a caller waits, and completes a write only when TCP has accepted the data.
  *
  * Remove when `Deno.listenTls` has a public option that works.

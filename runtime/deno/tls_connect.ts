@@ -15,7 +15,7 @@ interface Handle {
  * its native handle keeps a reference to the socket forever. Each attempt to reach a dead node would thus
  * leak a socket and its listeners. This function points the handle at an empty object instead.
  *
- * Remove when findings/deno-tls-socket-kept-after-refusal.sh fails.
+ * Remove when tools/upstream-bugs/deno-tls-socket-kept-after-refusal.sh fails.
  */
 export function connectTls(options: tls.ConnectionOptions): tls.TLSSocket {
   const socket = nodeModule("node:tls").connect(options);

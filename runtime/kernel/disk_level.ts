@@ -51,7 +51,7 @@ export const BYTES_PER_INODE = 8_192;
 /**
  * The ext4 features of our disk images, for `mke2fs -O`. The leading `none` drops the features set in the
  * machine's mke2fs.conf. The list matches Debian 12, because an image can move to a node with older tools;
- * see findings/resize2fs-breaks-orphan-file.sh.
+ * see tools/upstream-bugs/resize2fs-breaks-orphan-file.sh.
  */
 export const EXT4_FEATURES =
   "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg," +

@@ -5,7 +5,7 @@ import { AbortScope } from "./async.ts";
  * signal aborts just as the connection is established, Deno 2.9 rejects but keeps the socket open forever.
  * That is likely with a short timeout on a busy machine.
  *
- * Remove when findings/deno-connect-timeout-keeps-socket.sh fails.
+ * Remove when tools/upstream-bugs/deno-connect-timeout-keeps-socket.sh fails.
  */
 export async function connectTcp(
   { signal, ...options }: Deno.ConnectOptions & { signal: AbortSignal },

@@ -97,7 +97,7 @@ export function liveMountsIn(
  * Returns whether the volume's mount at a managed directory keeps its `unbindable` flag in a new mount
  * namespace, which is where a container runtime creates its bind mounts. Some kernels drop the flag in a new
  * namespace.
- * See findings/unbindable-lost-in-new-namespace.sh.
+ * See tools/upstream-bugs/unbindable-lost-in-new-namespace.sh.
  */
 export async function isUnbindableInNewNamespace(managed: ManagedDirectory): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];

@@ -60,7 +60,7 @@ const DAMAGED = "errors=continue";
  * its other blocks, the kernel refuses to mount the file system.
  *
  * ext4 ignores an inode's journaling flag unless the mount has `nodelalloc`.
- * See findings/ext4-renamed-file-is-zeros.sh and findings/ext4-sync-pads-other-log.sh.
+ * See tools/upstream-bugs/ext4-renamed-file-is-zeros.sh and tools/upstream-bugs/ext4-sync-pads-other-log.sh.
  */
 const DATA_OPTIONS: Record<DataMode, string[]> = {
   ordered: ["dioread_lock"],

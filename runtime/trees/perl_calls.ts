@@ -22,7 +22,7 @@ const [UTIME_NOW, UTIME_OMIT, STATX_SIZE, ENOENT] = [2 ** 30 - 1, 2 ** 30 - 2, 0
 
 /**
  * Perl script that calls fsync(2) for its argument, a file or directory. `sync FILE` of uutils syncs the whole machine instead.
- * See findings/uutils-sync-file-syncs-machine.sh.
+ * See tools/upstream-bugs/uutils-sync-file-syncs-machine.sh.
  */
 export const FSYNC_SCRIPT = String
   .raw`open(FILE, "<", $ARGV[0]) && syscall(${SYS_FSYNC}, fileno FILE) == 0 or die "$ARGV[0]: $!\n"`;

@@ -89,7 +89,7 @@ export class UserNamespaces {
    * Returns the file at which {@linkcode mount} makes a container's user namespace available to the runtime.
    * A path such as `/proc/PID/fd/N` would not work: runc 1.1.15 mistakes it for the namespace of that
    * process, and rejects the spec's id mappings.
-   * See findings/runc-namespace-by-descriptor.sh.
+   * See tools/upstream-bugs/runc-namespace-by-descriptor.sh.
    */
   namespaceFile(id: string): string {
     return `${this.mountDir(id)}/userns`;

@@ -3,7 +3,7 @@ import { fileURLToPath } from "node:url";
 /** The Debian suite with whose QEMU a holder takes each data path of mirrored volumes. tests/long/later-qemu.sh sets the variable. */
 const SUITES = { "two-trip": "bookworm", "one-trip": Deno.env.get("HYPERCORE_QEMU_SUITE") ?? "trixie" };
 
-/** Whether the one-trip path has QEMU 11; see findings/qemu-11-fuse-small-serial-writes.sh. */
+/** Whether the one-trip path has QEMU 11; see tools/upstream-bugs/qemu-11-fuse-small-serial-writes.sh. */
 export const HAS_SERIAL_WRITES = SUITES["one-trip"] === "forky";
 
 /** A data path of mirrored volumes. */

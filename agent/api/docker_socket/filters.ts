@@ -21,7 +21,7 @@ export function containerFilters(all: ReadonlyMap<string, Container>): Filters<C
     ...CONTAINER_FILTERS,
     // rsyslog's `imdocker` finds new containers by asking for those since the newest one that it knows. If
     // that container was removed, all containers match, because an error would hide new containers for good.
-    // See findings/rsyslog-imdocker-misses-containers.sh.
+    // See tools/upstream-bugs/rsyslog-imdocker-misses-containers.sh.
     since: (value) => {
       const known = all.values().find(({ id, name }) => name === value || id.startsWith(value));
       return (container) => createdMs(container) > createdMs(known);

@@ -17,7 +17,7 @@ const EXECUTABLE = 0o111;
  * process group when the program exits or times out, and exits as a shell would. The `timeout` command is not
  * enough: it leaves the children of an exited program running, and in uutils 0.12.0 also the children of a
  * killed program.
- * See findings/uutils-timeout-kill-spares-children.sh.
+ * See tools/upstream-bugs/uutils-timeout-kill-spares-children.sh.
  */
 const SUPERVISOR = String.raw`$seconds = shift;
 setpgrp;

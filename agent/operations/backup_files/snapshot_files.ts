@@ -3,7 +3,7 @@
  * without the failed action.
  *
  * restic's exit code is not enough to detect failures: `ls` succeeds for a missing path, and `dump` succeeds
- * for a directory that it could only partly read (findings/restic-dump-omits-unreadable-folders.sh).
+ * for a directory that it could only partly read (tools/upstream-bugs/restic-dump-omits-unreadable-folders.sh).
  *
  * @module
  */

@@ -397,7 +397,7 @@ class ResticGateway implements AsyncDisposable {
         const body = first.done ? null : ReadableStream.from(startingWith(first.value, chunks));
         // Send Content-Length with a partial response. restic 0.18 rejects the response without it, although
         // 0.14 does not.
-        // See findings/restic-restore-refuses-chunked-ranges.sh.
+        // See tools/upstream-bugs/restic-restore-refuses-chunked-ranges.sh.
         const headers = to ? { "content-length": String(range.length) } : undefined;
         return new Response(body, { status: from === undefined ? 200 : 206, headers });
       }

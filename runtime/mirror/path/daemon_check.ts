@@ -11,7 +11,7 @@ import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
 /**
  * Size of the write that tests whether QEMU handles parallel writes correctly, in bytes. FUSE splits the
  * write into parallel requests of at most 1 MiB.
- * See findings/qemu-fuse-parallel-writes.sh.
+ * See tools/upstream-bugs/qemu-fuse-parallel-writes.sh.
  */
 const TEST_BYTES = 4 << 20;
 /**

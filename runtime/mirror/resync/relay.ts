@@ -261,7 +261,7 @@ export function unmountedChannels(context: CopyContext, image: Image): OpenChann
       // Hide the source's holes from QEMU's backup job, which would fill them with allocated zeros on the
       // target. To do so, wrap the source in a quorum node. That node reports all blocks as data, because its
       // child is set up to fail every query for holes.
-      // See findings/qemu-backup-allocates-holes.sh.
+      // See tools/upstream-bugs/qemu-backup-allocates-holes.sh.
       source: {
         driver: "quorum",
         children: [from],

@@ -21,7 +21,7 @@ const UNSTABLE = [
 const TIMEOUT_MS = 30_000;
 /**
  * Shell script that runs `$0` with its output redirected to a file in memory, and then prints that file. At
- * `quit`, QEMU 7.2 drops any output that has not fitted into a pipe; see findings/qemu-quit-cuts-response.sh.
+ * `quit`, QEMU 7.2 drops any output that has not fitted into a pipe; see tools/upstream-bugs/qemu-quit-cuts-response.sh.
  */
 const THROUGH_FILE = /* sh */ `file=$(mktemp -p /dev/shm) || exec "$0" "$@"
 "$0" "$@" >"$file"; code=$?

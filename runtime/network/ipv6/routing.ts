@@ -25,7 +25,7 @@ if ip -6 route get 2000:: >/dev/null 2>&1; then echo route; fi`;
  * The kernel copies `all/forwarding` to every interface. The per-interface value does not control forwarding,
  * but makes the interface ignore router advertisements. The change also removes the routes that were learned
  * from advertisements, unless `accept_ra` is 2.
- * See findings/ipv6-forwarding-keeps-advertisements.sh.
+ * See tools/upstream-bugs/ipv6-forwarding-keeps-advertisements.sh.
  */
 const WRITE = `cd ${SETTINGS} || exit
 trap '' HUP INT TERM

@@ -22,7 +22,7 @@ fi
 code=$?
 # When the process exits, crun writes any terminal output that it has not yet copied to its log, in pieces
 # that each end with a line feed. Print that output.
-# See findings/crun-terminal-output-in-log.sh.
+# See tools/upstream-bugs/crun-terminal-output-in-log.sh.
 if [ -t 0 ] && [ -s "$dir/pid" ] && [ -s "$dir/log" ]; then
   awk '{ if (sub(/\r$/, "")) print; else printf "%s", $0 }' "$dir/log"
 fi

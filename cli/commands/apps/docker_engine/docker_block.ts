@@ -43,7 +43,7 @@ const SPARE_SUFFIX = "-placeholder";
 /**
  * An empty image for the placeholder containers. The real container's image may be gone, because with the
  * containerd image store each build deletes the previous image.
- * See findings/docker-build-deletes-running-image.sh.
+ * See tools/upstream-bugs/docker-build-deletes-running-image.sh.
  */
 const IMAGE = "hypercore-placeholder";
 
