@@ -8,14 +8,20 @@ import {
   ignoreStopped,
   storedContainers,
 } from "../apps/docker_engine/engine.ts";
-import { labelOf, nameOf } from "../apps/docker_engine/project.ts";
-import type { GroupMigration } from "./from_docker/survey.ts";
+import { type DockerProject, labelOf, nameOf } from "../apps/docker_engine/project.ts";
+
+/** A migration of several projects, which has already listed Docker's containers. */
+interface JointMigration {
+  docker: { containers: readonly DockerContainer[] };
+  /** The projects that migrate after this one. */
+  later: readonly DockerProject[];
+}
 
 /**
  * Returns the paths that Docker uses for anything but this project: the directories and bind mounts of other
  * projects, and the bind mounts of running standalone containers. Throws `CommandError` if Docker fails.
  */
-export async function pathsInDocker(deployment: Deployment, joint?: GroupMigration): Promise<ForeignPath[]> {
+export async function pathsInDocker(deployment: Deployment, joint?: JointMigration): Promise<ForeignPath[]> {
   const { project } = deployment;
   return (joint?.docker.containers ?? await allContainers(deployment)).flatMap((container) => {
     const name = labelOf(container, "oneoff") ? labelOf(container, "project") : undefined;

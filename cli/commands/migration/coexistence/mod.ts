@@ -1,7 +1,7 @@
 /**
  * Safety checks for `up` without `--from-docker` on a machine that has Docker. The application must not start
  * empty while Docker has its data (notice.ts), write to the same files as a container of Docker (writers.ts),
- * or convert a directory that Docker's other projects use (other_projects.ts).
+ * or convert a directory that Docker's other projects use (../other_projects.ts).
  */
 
 import type { Deployment } from "../../apps/deployment/deployment.ts";

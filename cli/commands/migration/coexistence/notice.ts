@@ -27,6 +27,7 @@ import {
   projectsOf,
   writtenPaths,
 } from "../../apps/docker_engine/project.ts";
+import { projectDirectories } from "../project_directories.ts";
 
 /** Describes data that a project still has in Docker. */
 interface Finding {
@@ -104,17 +105,6 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
   await io.err(`${text}; ${finding.command} ${effect}.\n`);
   if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
   return true;
-}
-
-/**
- * Returns the paths that Docker Compose may have recorded as the project directory. There can be two, because
- * Compose does not resolve symbolic links.
- */
-export function projectDirectories(
-  { project: { folder }, io }: Pick<Deployment, "io"> & { project: { folder: string } },
-): string[] {
-  const shell = io.env("PWD");
-  return shell !== undefined && io.cwd() === folder ? [folder, shell] : [folder];
 }
 
 async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<Finding | undefined> {

@@ -8,11 +8,11 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { CommandError } from "../../../exit.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
+import { projectDirectories } from "../project_directories.ts";
 import { containersOf, type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "../../apps/docker_engine/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
-import { projectDirectories } from "../coexistence/notice.ts";
 import { ownerProblem } from "./owners.ts";
 import type { MigrationPlan } from "./plan.ts";
 import {

@@ -11,7 +11,6 @@ import { composeFlags, composeInput } from "../../../current_project/mod.ts";
 import { removeDockerBlock, withoutDockerBlock } from "../../apps/docker_engine/docker_block.ts";
 import { containersOf, volumesOf } from "../from_docker/choices.ts";
 import { DockerEngine, type DockerState, type DockerVolume } from "../../apps/docker_engine/engine.ts";
-import { projectDirectories } from "../coexistence/notice.ts";
 import {
   type DockerProject,
   labelOf,
@@ -27,6 +26,7 @@ import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { Journal } from "../../apps/deployment/changes.ts";
 import { mountsOfOthers } from "../../apps/mounts/shared_volumes.ts";
+import { projectDirectories } from "../project_directories.ts";
 import type { ReturningProject } from "./returning_project.ts";
 
 /** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */

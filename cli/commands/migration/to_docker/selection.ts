@@ -18,12 +18,12 @@ import type { Deployment, ProjectSource } from "../../apps/deployment/deployment
 import { DockerEngine } from "../../apps/docker_engine/engine.ts";
 import { inDirectory, sourceOf } from "../from_docker/group_migration.ts";
 import { type ComposeConfig, composeConfig } from "../../apps/docker_engine/network_block.ts";
-import { projectDirectories } from "../coexistence/notice.ts";
 import { directoriesOf, projectsNamed, projectsOf } from "../../apps/docker_engine/project.ts";
 import { localEngine } from "../from_docker/survey.ts";
 import { knownDirectories } from "../../apps/mounts/known_directories.ts";
 import { rootAccess } from "../../apps/deployment/root.ts";
 import { readProject } from "../../apps/project/read_project.ts";
+import { projectDirectories } from "../project_directories.ts";
 import type { ProjectInDocker, SelectedProject } from "./returning_project.ts";
 
 type Command = Pick<Deployment, "options" | "action" | "api" | "io">;
