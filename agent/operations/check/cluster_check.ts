@@ -5,7 +5,7 @@ import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import { type AllAnswers, allAnswers } from "./core/answers.ts";
 import { withCauses } from "./core/causes.ts";
 import { compareFindings, type Finding, identityOf } from "./core/finding.ts";
-import { ownerOf } from "./core/findings.ts";
+import { ownerOf } from "./core/owner_findings.ts";
 import { withOutage } from "./list/outage_findings.ts";
 import type { ProbedFindings } from "./list/probed_findings.ts";
 import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";

@@ -23,7 +23,7 @@ import { moveFindings } from "./core/move_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
 import { firewallFindings, networkFindings } from "./core/network_findings.ts";
 import { closedPortFindings, intendedDrops } from "./core/ports/closed_ports.ts";
-import { nodeFinding, ownerFindings, strandedFindings } from "./core/findings.ts";
+import { nodeFinding, ownerFindings, strandedFindings } from "./core/owner_findings.ts";
 import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { liveNodes, type Snapshot } from "./core/snapshot.ts";
 import { privateUrlFindings, settingFindings } from "./core/setting_findings.ts";

@@ -7,7 +7,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isNamedAfter, setAsideFrom } from "../../../../runtime/volumes/names.ts";
 import { backupAnswer, type BackupState } from "./backup_answer.ts";
 import { dataAnswer, type DataState } from "./data_answer.ts";
-import { ownerOf } from "./findings.ts";
+import { ownerOf } from "./owner_findings.ts";
 import type { Answer, AnswerInput } from "./answer_input.ts";
 import type { Owner } from "./outage.ts";
 import { runningAnswer, type RunningState } from "./running_answer.ts";

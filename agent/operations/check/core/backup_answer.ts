@@ -4,7 +4,7 @@ import { writtenDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { Answer } from "./answer_input.ts";
 import { lateBackups } from "./backup_findings.ts";
-import { ownerOf } from "./findings.ts";
+import { ownerOf } from "./owner_findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
 
 export type BackupState = "current" | "failing" | "pending" | "partial" | "off" | "unknown" | "none";

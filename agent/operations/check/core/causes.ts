@@ -7,7 +7,7 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { copiesOf, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Finding } from "./finding.ts";
-import { missingVoters, ownerOf } from "./findings.ts";
+import { missingVoters, ownerOf } from "./owner_findings.ts";
 import { homeOf } from "./outage.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 

@@ -6,7 +6,7 @@ import { withCauses } from "./causes.ts";
 import { isWrongNow } from "./finding.ts";
 import { downFindings, withDown } from "./down_findings.ts";
 import { lateBackups } from "./backup_findings.ts";
-import { ownerFindings } from "./findings.ts";
+import { ownerFindings } from "./owner_findings.ts";
 import { problemsOf, Scene } from "./testing.ts";
 
 /** Returns each finding as `TOPIC SUBJECT`, with its cause. `down` has the services that do not serve, such as `shop/db`. */

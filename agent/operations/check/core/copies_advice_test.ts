@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
-import { ownerFindings } from "./findings.ts";
+import { ownerFindings } from "./owner_findings.ts";
 import { Forecast } from "./forecast.ts";
 import { Scene } from "./testing.ts";
 

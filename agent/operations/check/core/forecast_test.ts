@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { DeletedSpaceSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
-import { nodeFinding, ownerFindings } from "./findings.ts";
+import { nodeFinding, ownerFindings } from "./owner_findings.ts";
 import { Forecast } from "./forecast.ts";
 import { NOW_MS, problemsOf, Scene } from "./testing.ts";
 

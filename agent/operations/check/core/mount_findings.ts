@@ -1,7 +1,7 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { replacedText } from "../../../spec/home/replaced_mounts.ts";
 import type { Finding } from "./finding.ts";
-import { ownerOf } from "./findings.ts";
+import { ownerOf } from "./owner_findings.ts";
 import type { Snapshot } from "./snapshot.ts";
 
 /**

@@ -8,7 +8,7 @@ import { isMajority } from "../../../cluster/core/rank.ts";
 import { exclusiveShares } from "../../../spec/shares.ts";
 import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
-import { ownerOf } from "./findings.ts";
+import { ownerOf } from "./owner_findings.ts";
 import { Forecast, type PredictedOutcome } from "./forecast.ts";
 import {
   durationText,

@@ -4,7 +4,7 @@ import { isHealthy, servesUnchecked } from "../../../cluster/core/instances.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
 import { failsToWake } from "../../../cluster/core/workload_change.ts";
 import type { Answer, AnswerInput } from "./answer_input.ts";
-import { missingVoters } from "./findings.ts";
+import { missingVoters } from "./owner_findings.ts";
 import { someOf, type WorkloadInfo } from "./snapshot.ts";
 
 export type RunningState = "running" | "down" | "starting" | "stopped" | "unknown" | "none";

@@ -10,7 +10,7 @@ import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.
 import { checkoutCommand } from "../../../spec/advice.ts";
 import { ingressNodes } from "./ingress_findings.ts";
 import type { Finding } from "./finding.ts";
-import { ownerOf } from "./findings.ts";
+import { ownerOf } from "./owner_findings.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
 const EFFECT = `all clients from the internet appear as ${SNAT_ADDRESS}`;

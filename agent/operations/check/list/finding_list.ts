@@ -6,7 +6,7 @@ import type { CheckResult, ClusterCheck, Report } from "../cluster_check.ts";
 import { allAnswers, type Answers, answersOf } from "../core/answers.ts";
 import { withCauses } from "../core/causes.ts";
 import { compareFindings, type Finding, type Identity, identityOf, isWrongNow } from "../core/finding.ts";
-import { ownerOf } from "../core/findings.ts";
+import { ownerOf } from "../core/owner_findings.ts";
 import type { Snapshot } from "../core/snapshot.ts";
 import type { Snapshots } from "../snapshots.ts";
 import { withOutage } from "./outage_findings.ts";
