@@ -53,7 +53,7 @@ export {
   type RequestCounts,
   SERVICE_BOUNDS_SECONDS,
 } from "./telemetry/service_requests.ts";
-export { PORT_TAKEN, portKey } from "./ports.ts";
+export { portKey } from "./ports.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export type { NameClient, NameTable } from "./names/table.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
@@ -231,17 +231,14 @@ class Supervisor implements ReplaceableProxy {
     });
   }
 
-  checkPort(port: RelayPort): Promise<void> {
-    return this.#queue.runExclusive(async () => {
+  checkPort(port: RelayPort): Promise<PortFailure[]> {
+    return this.#queue.runExclusive(() => {
       const { bindHosts } = this.options;
       const open = this.#relays.published.find((each) => portKey(each) === portKey(port))?.hosts;
       const hosts = open && port.hosts?.filter((host) => !open.includes(host));
-      const failures = hosts
+      return hosts
         ? this.#checks.failures([{ ...port, hosts }], bindHosts, () => undefined)
         : this.#relayFailures([port]);
-      for (const { reason } of await failures) {
-        throw new Error(`Cannot publish host port "${portKey(port)}": ${reason}`);
-      }
     });
   }
 

@@ -2,9 +2,6 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { whenFree } from "./io/accepting.ts";
 import type { PortFailure, RelayPort, RelayTable } from "./types.ts";
 
-/** Reason for a port that cannot be bound, because it is in use. */
-export const PORT_TAKEN = "the port is taken by another program";
-
 /** Checks whether the proxy can open ports. */
 export class PortChecks {
   /**
@@ -25,8 +22,11 @@ export class PortChecks {
     conflict: (port: RelayPort) => string | undefined,
   ): Promise<PortFailure[]> {
     const failures = await Promise.all(ports.map(async (port) => {
-      const reason = conflict(port) ?? await this.problem(port, bindHosts);
-      return reason === undefined ? [] : [{ hostPort: port.hostPort, protocol: port.protocol, reason }];
+      const { hostPort, protocol } = port;
+      const ownUse = conflict(port);
+      const reason = ownUse ?? await this.problem(port, bindHosts);
+      const isTaken = ownUse === undefined && this.#inUse.has(portKey(port));
+      return reason === undefined ? [] : [{ hostPort, protocol, reason, ...isTaken && { isTaken } }];
     }));
     return failures.flat();
   }
@@ -57,7 +57,7 @@ export class PortChecks {
     } catch (error) {
       if (!(error instanceof Deno.errors.AddrInUse)) return reasonOf(error);
       this.#inUse.add(key);
-      return PORT_TAKEN;
+      return "the port is taken by another program";
     }
   }
 }

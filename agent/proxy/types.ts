@@ -190,6 +190,8 @@ export interface PortFailure {
   reason: string;
   /** Whether the port failed on only some addresses, and is open on the others. */
   isPartial?: boolean;
+  /** Whether another socket is bound to the port. */
+  isTaken?: boolean;
 }
 
 /** A workload as the target of relayed connections. */
@@ -343,10 +345,10 @@ export interface Proxy extends AsyncDisposable {
    */
   reserve(hostPort: number): Promise<{ release(): Promise<void> }>;
   /**
-   * Throws an Error with the port and the reason if a port cannot be published. Addresses on which the proxy
-   * already has the port open are skipped.
+   * Returns why a port cannot be published; empty if it can. Addresses on which the proxy already has the port
+   * open are skipped.
    */
-  checkPort(port: RelayPort): Promise<void>;
+  checkPort(port: RelayPort): Promise<PortFailure[]>;
   /**
    * Replaces the relay table. Open connections continue, unless the workload was removed from `workloads`.
    * Returns the ports that could not be opened, which do not affect the other ports.

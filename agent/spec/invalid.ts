@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { excerpt } from "../../runtime/lib/text.ts";
 
 /** Bounds of a number in a request. */
@@ -29,12 +29,18 @@ export function ifSet(value: number | bigint, range: Range): number | undefined 
   return Number(value) === 0 ? undefined : inRange(Number(value), range);
 }
 
-/** Creates the error for an invalid field of a request. Its message contains the field, the value and the reason. */
-export function invalid(field: string, value: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot accept ${field} "${printable(value)}": ${reason}`);
+/** Creates the error for an invalid field of a request. Its message contains the field, any value and the reason. */
+export function invalid(field: string, given: string | undefined, reason: string): RuntimeError {
+  const value = given && excerpt(given, 100);
+  return new RuntimeError("invalid", { action: `accept ${subjectOf(field, value)}`, reason, field, value });
 }
 
-/** Truncates external text and replaces its control characters, for a single-line message. */
-function printable(text: string): string {
-  return excerpt(text, 100);
+/** Returns `<field> "<value>": <reason>` for an error of {@linkcode invalid}, and the message of any other error. */
+export function fieldProblem(error: unknown): string {
+  if (!(error instanceof RuntimeError) || error.field === undefined) return reasonOf(error);
+  return `${subjectOf(error.field, error.value)}: ${error.reason}`;
+}
+
+function subjectOf(field: string, value?: string): string {
+  return value === undefined ? field : `${field} "${value}"`;
 }

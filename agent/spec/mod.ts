@@ -8,7 +8,7 @@
 import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { excerpt } from "../../runtime/lib/text.ts";
 import type { PathRule } from "../proxy/rules/path_rule.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
@@ -447,8 +447,7 @@ function mountsOf({ mounts, replica }: VmSpawnRequest): WorkloadSpec["mounts"] {
       mount.type === "docker-socket" && replica ? { ...mount, dockerId: replicaDockerId(replica) } : mount
     );
   } catch (error) {
-    const reason = excerpt(reasonOf(error), MAX_REASON_LENGTH);
-    throw new RuntimeError("invalid", `Cannot accept mounts: ${reason}`);
+    throw invalid("mounts", undefined, excerpt(reasonOf(error), MAX_REASON_LENGTH));
   }
 }
 

@@ -6,7 +6,7 @@ import type {
   HttpRoute,
   VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { excerpt } from "../../runtime/lib/text.ts";
 import { latin1 } from "../proxy/http1/bytes.ts";
 import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
@@ -35,6 +35,7 @@ import {
   MAX_ROUTES,
 } from "./limits.ts";
 import { isWebPort } from "./ports.ts";
+import { invalid } from "./invalid.ts";
 
 /** Returns the ports of a request that the HTTP proxy serves, as a map from host port to container port. */
 export function httpPortsOf(
@@ -97,7 +98,7 @@ export function parseRouting(
     if (twice !== undefined) throw new Error(`two routes have the path "${twice || "/"}"`);
     return rules;
   } catch (cause) {
-    throw new RuntimeError("invalid", `Cannot accept routing: ${reasonOf(cause)}`, { cause });
+    throw invalid("routing", undefined, reasonOf(cause));
   }
 }
 

@@ -160,9 +160,8 @@ export class FakeProxy {
     return Promise.resolve([]);
   }
 
-  checkPort({ hostPort }: { hostPort: number }): Promise<void> {
-    if (!this.takenPorts.has(hostPort)) return Promise.resolve();
-    return Promise.reject(new Error(`Cannot publish host port "${hostPort}": address in use`));
+  checkPort({ hostPort }: { hostPort: number }): Promise<PortFailure[]> {
+    return Promise.resolve(this.takenPorts.has(hostPort) ? [{ hostPort, reason: "address in use" }] : []);
   }
 
   async setDefaultCertificate(): Promise<void> {}

@@ -296,7 +296,7 @@ export class ChangeApplier {
       for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
-      throw refusal(action, error.code, reasonOf(error).replace(/^Cannot [^:]*: /, ""));
+      throw refusal(action, error.code, error.reason);
     }
     return addresses.map(({ kind, value }) => `${kind}/${value}`);
   }

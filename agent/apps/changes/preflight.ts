@@ -586,7 +586,7 @@ function serviceError(error: unknown, { service, action }: { service: Service; a
   return refusal(
     action,
     error.code,
-    `service "${service.name}": ${error.message.replace(/^Cannot place "[^"]*": /, "")}${
+    `service "${service.name}": ${error.tag === "unplaced" ? error.reason : error.message}${
       service.isGlobal ? "; or exclude the node by a placement constraint" : ""
     }`,
   );

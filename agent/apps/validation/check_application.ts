@@ -21,6 +21,7 @@ import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_PRIVATE_LABELS_LENGTH, MAX_SERVICES
 import { inOrder, replicaCount } from "../core/releases.ts";
 import { takeOverProblem } from "./take_over.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
+import { fieldProblem, invalid } from "../../spec/invalid.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -62,7 +63,7 @@ export function checkApplication(
       if (service.isGlobal) checkGlobal(service, services);
       checkPullPolicy(service.pullPolicy);
     } catch (error) {
-      throw refuse(`service "${service.name}": ${reasonOf(error).replace(/^Cannot accept /, "")}`);
+      throw refuse(`service "${service.name}": ${fieldProblem(error)}`);
     }
   }
   try {
@@ -86,11 +87,7 @@ export function checkAppName(name: string, action: string): void {
 /** Throws `invalid` for an unknown pull policy. */
 export function checkPullPolicy(policy: string): void {
   if (["", "always", "missing", "never", "refresh"].includes(policy)) return;
-  throw refusal(
-    `accept pull_policy "${policy.slice(0, 64)}"`,
-    "invalid",
-    "it must be always, missing, never or refresh",
-  );
+  throw invalid("pull_policy", policy.slice(0, 64), "it must be always, missing, never or refresh");
 }
 
 /**
@@ -148,8 +145,7 @@ export async function checkSecrets(
       await workloadSecrets.check({ files: stored, secretEnv }, signal);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "invalid") throw error;
-      const reason = reasonOf(error).replace(/^Cannot [^:]*: /, "");
-      throw refusal(action, "invalid", `service "${service.name}": ${reason}`);
+      throw refusal(action, "invalid", `service "${service.name}": ${error.reason}`);
     }
   }
 }
@@ -301,5 +297,5 @@ export function notReceived(action: string, revision: string): RuntimeError {
 
 /** Returns the error "Cannot <action>: <reason>". */
 export function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot ${action}: ${reason}`);
+  return new RuntimeError(code, { action, reason });
 }

@@ -76,12 +76,10 @@ export class WorkloadSecrets {
       end.abort();
     }
     const name = secretNameOf(key);
-    throw new RuntimeError(
-      "invalid",
-      name === undefined
-        ? `Cannot start the workload: its file "${key}" does not exist`
-        : `Cannot start the workload: there is no secret "${name}" (${commandLine`hypercore secret set ${name}`})`,
-    );
+    const reason = name === undefined
+      ? `its file "${key}" does not exist`
+      : `there is no secret "${name}" (${commandLine`hypercore secret set ${name}`})`;
+    throw new RuntimeError("invalid", { action: "start the workload", reason });
   }
 }
 
@@ -95,7 +93,7 @@ function keysOf({ files, secretEnv }: SecretSources): string[] {
  */
 function textOf(value: Uint8Array, { variable, name }: { variable: string; name: string }): string {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("invalid", `Cannot set variable "${variable}" to secret "${name}": ${reason}`);
+    throw new RuntimeError("invalid", { action: `set variable "${variable}" to secret "${name}"`, reason });
   };
   if (value.length > MAX_SECRET_ENV_BYTES) refuse(`it has more than ${MAX_SECRET_ENV_BYTES} bytes`);
   if (value.includes(0)) refuse("it contains a NUL character");

@@ -7,7 +7,6 @@
 
 import { isIP, isIPv4, isIPv6 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import type { ClosedPort } from "../../../runtime/network/policy/closed_ports.ts";
@@ -134,9 +133,9 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     }
     const relays = this.#besideHttp(ports.flatMap((port) => this.#relays({ ...port, targets: [] })));
     for (const relay of relays.filter((each) => !this.isOpen(each))) {
-      await this.#options.proxy.checkPort(relay).catch(async (error) => {
-        if (!await this.#sourcePorts.explain(relay, reasonOf(error))) throw error;
-      });
+      const [failure] = await this.#options.proxy.checkPort(relay);
+      if (failure === undefined || await this.#sourcePorts.explain(relay, failure)) continue;
+      throw new Error(`Cannot publish host port "${portKey(relay)}": ${failure.reason}`);
     }
   }
 
@@ -178,9 +177,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     };
     let result = await open();
     let isExplained = false;
-    for (const { hostPort, protocol = "tcp", reason } of result.closed) {
+    for (const failure of result.closed) {
+      const { hostPort, protocol = "tcp" } = failure;
       const relay = published.find((each) => portKey(each) === portKey({ hostPort, protocol }));
-      if (relay !== undefined && await this.#sourcePorts.explain(relay, reason)) isExplained = true;
+      if (relay !== undefined && await this.#sourcePorts.explain(relay, failure)) isExplained = true;
     }
     if (isExplained) result = await open();
     return [...this.#failures, ...result.closed, ...result.failures];

@@ -1,7 +1,6 @@
 import { isIPv4 } from "node:net";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
-import { PORT_TAKEN, type PortFailure, portKey, type Proxy, type RelayTable } from "../../proxy/mod.ts";
+import { type PortFailure, portKey, type Proxy, type RelayTable } from "../../proxy/mod.ts";
 
 type Relay = RelayTable["published"][number];
 
@@ -32,18 +31,16 @@ export class SourcePorts {
 
   /**
    * Reports whether the proxy failed to listen on a published port because an outgoing connection uses that
-   * port as its source port. `reason` is the error message. If so, records the blocked addresses.
+   * port as its source port. If so, records the blocked addresses.
    */
-  async explain(relay: Relay, reason: string): Promise<boolean> {
-    if (relay.hasProxyProtocol || !reason.endsWith(PORT_TAKEN) || await this.options.hasListener(relay)) {
-      return false;
-    }
+  async explain(relay: Relay, { isTaken }: PortFailure): Promise<boolean> {
+    if (relay.hasProxyProtocol || !isTaken || await this.options.hasListener(relay)) return false;
     const free: string[] = [];
     const taken: string[] = [];
     for (const address of this.options.addressesOf(relay)) {
       const problem = await this.#problem(relay, [address]);
       if (problem === undefined) free.push(address);
-      else if (problem.endsWith(PORT_TAKEN)) taken.push(address);
+      else if (problem.isTaken) taken.push(address);
     }
     // An outgoing connection occupies its source port on only one address. So if the port is taken on all of
     // several addresses, the cause must be another program, which has bound the port and is about to listen.
@@ -80,7 +77,8 @@ export class SourcePorts {
     return { relays: narrowed, failures };
   }
 
-  #problem(relay: Relay, hosts: string[]): Promise<string | undefined> {
-    return this.options.proxy.checkPort({ ...relay, hosts }).then(() => undefined, reasonOf);
+  /** Returns why the proxy cannot listen on the hosts. A proxy that does not respond counts as a problem. */
+  #problem(relay: Relay, hosts: string[]): Promise<Pick<PortFailure, "isTaken"> | undefined> {
+    return this.options.proxy.checkPort({ ...relay, hosts }).then(([failure]) => failure, () => ({}));
   }
 }

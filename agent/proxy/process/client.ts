@@ -167,8 +167,8 @@ export class ProxyClient implements Proxy {
     return { release: async () => void await this.#ask("unreserve", id) };
   };
 
-  readonly checkPort: Proxy["checkPort"] = async (port) =>
-    void await this.#insist((process) => process.call("checkPort", port));
+  readonly checkPort: Proxy["checkPort"] = (port) =>
+    this.#insist((process) => process.call("checkPort", port)).then(parseFailures);
 
   readonly drain: Proxy["drain"] = async (address, timeoutMs) =>
     void await this.#askAll("drain", address, timeoutMs);

@@ -47,11 +47,12 @@ export function parsePorts(value: unknown): number[] {
 
 export function parseFailures(value: unknown): PortFailure[] {
   return list(value).map((each) => {
-    const { protocol, isPartial } = record(each);
+    const { protocol, isPartial, isTaken } = record(each);
     return {
       ...like({ hostPort: 0, reason: "" }, each),
       ...protocol !== undefined && { protocol: oneOf(["tcp", "udp"], protocol) },
       ...isPartial === true && { isPartial },
+      ...isTaken === true && { isTaken },
     };
   });
 }

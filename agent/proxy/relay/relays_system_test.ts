@@ -260,7 +260,12 @@ Deno.test("a published port in use is refused with the reason, others are opened
   }));
   assert.deepEqual(await a.proxy.applyRelays({ ...NO_TABLE, published }), [
     { hostPort: a.port, protocol: "tcp", reason: "the port serves HTTP" },
-    { hostPort: taken.addr.port, protocol: "tcp", reason: "the port is taken by another program" },
+    {
+      hostPort: taken.addr.port,
+      protocol: "tcp",
+      reason: "the port is taken by another program",
+      isTaken: true,
+    },
   ]);
   assert.deepEqual(
     await a.proxy.apply([{ ...a.route(local(upstream)), hostPort: nodes.hostPort }]),

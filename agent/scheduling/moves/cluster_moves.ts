@@ -294,10 +294,7 @@ export class ClusterMoves {
       headers: onBehalfOf(by),
     });
     if (request === undefined) {
-      throw new RuntimeError("not-found", {
-        action: `move workload "${id}"`,
-        reason: "its configuration is unknown",
-      });
+      throw refusal(id, "not-found", "its configuration is unknown");
     }
     return request;
   }
@@ -668,10 +665,10 @@ export function refusal(
   reason: string,
   options?: ErrorOptions,
 ): RuntimeError {
-  return new RuntimeError(code, refusalPrefix(id) + reason, options);
+  return new RuntimeError(code, { action: moveAction(id), reason }, options);
 }
 
-/** Returns the beginning of the message of a {@linkcode refusal}. */
-export function refusalPrefix(id: string): string {
-  return `Cannot move workload "${id}": `;
+/** Returns the action of a {@linkcode refusal}. */
+export function moveAction(id: string): string {
+  return `move workload "${id}"`;
 }

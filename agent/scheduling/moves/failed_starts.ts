@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { bareReason, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
@@ -21,7 +21,7 @@ import type { Eligibility } from "../placement/eligibility.ts";
 import { type PlacementCandidate, placementCandidates } from "../placement/offer_ranking.ts";
 import type { MoveDelay, PendingMoves } from "../placement/pending_moves.ts";
 import type { Placer } from "../placement/placer.ts";
-import { refusalPrefix } from "./cluster_moves.ts";
+import { moveAction } from "./cluster_moves.ts";
 import type { Mover } from "./mover.ts";
 
 /** How often to look for workloads that keep failing to start on this node, in milliseconds. */
@@ -217,7 +217,7 @@ export class FailedStarts implements AsyncDisposable {
       await this.#move(volumes, target.id);
       startFailures.forget(workloadId);
     } catch (error) {
-      const failure = reasonOf(error).replace(refusalPrefix(workloadId), "");
+      const failure = bareReason(error, moveAction(workloadId));
       this.#delays.set(workloadId, {
         reason: `the move to ${target.name} has failed: ${failure}`,
         isBlocked: true,

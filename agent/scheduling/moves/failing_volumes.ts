@@ -1,6 +1,6 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { bareReason } from "../../../runtime/lib/errors.ts";
 import type { MoveDelay, PendingMoves } from "../placement/pending_moves.ts";
-import { refusalPrefix } from "./cluster_moves.ts";
+import { moveAction } from "./cluster_moves.ts";
 import type { Mover } from "./mover.ts";
 
 /**
@@ -33,7 +33,7 @@ export class FailingVolumeMoves implements Disposable {
       signal.throwIfAborted();
       clearTimeout(this.#expiries.get(id));
       this.#expiries.set(id, setTimeout(() => this.#forget(id), FAILURE_SHOWN_MS));
-      this.#failures.set(id, { reason: reasonOf(error).replace(refusalPrefix(id), ""), isBlocked: true });
+      this.#failures.set(id, { reason: bareReason(error, moveAction(id)), isBlocked: true });
       this.#pendingMoves.set("failing-volume", this.#failures);
       throw error;
     }

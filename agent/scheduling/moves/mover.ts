@@ -11,6 +11,7 @@ import {
   type ClusterMoves,
   type Member,
   type Movable,
+  moveAction,
   type Moved,
   type MoveOptions,
   type PlaceMoved,
@@ -41,7 +42,10 @@ export interface DrainOptions extends MoveAllOptions {
 }
 
 /** Event that reports a step of a move. */
-export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
+export type MoveStep = MessageInitShape<typeof MoveEventSchema> & {
+  /** Why the workload's own move was rejected: `detail` without its action. It is not sent to clients. */
+  reason?: string;
+};
 
 /**
  * Moves workloads between live nodes: starts a new instance, waits until it is healthy, switches the routes, and stops the old instance.
@@ -246,7 +250,7 @@ export class Mover {
       const { id, nodeName: node } = workload;
       yield await this.#cluster.evict(workload, { ...options, generation: Number.MAX_SAFE_INTEGER }).then(
         () => ({ id, step: "stopped", node }),
-        (error) => ({ id, step: "failed", detail: reasonOf(error) }),
+        (error) => failedStep(id, error),
       );
     }
   }
@@ -331,7 +335,7 @@ export class Mover {
       );
       yield* this.#locked(lock, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
     } catch (error) {
-      for (const { id } of left()) yield { id, step: "failed", detail: reasonOf(error) };
+      for (const { id } of left()) yield failedStep(id, error);
     }
   }
 }
@@ -494,4 +498,9 @@ class GroupMove {
       by: this.#options.by,
     });
   }
+}
+
+function failedStep(id: string, error: unknown): MoveStep {
+  const isRefusal = error instanceof RuntimeError && error.action === moveAction(id);
+  return { id, step: "failed", detail: reasonOf(error), ...isRefusal && { reason: error.reason } };
 }

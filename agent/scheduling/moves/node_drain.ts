@@ -6,7 +6,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { MoveDelay } from "../placement/pending_moves.ts";
-import { type ClusterMoves, type Movable, refusalPrefix } from "./cluster_moves.ts";
+import { type ClusterMoves, type Movable } from "./cluster_moves.ts";
 import { checkUptime, type DrainOptions, type Mover, type MoveStep } from "./mover.ts";
 
 /**
@@ -213,13 +213,16 @@ export class NodeDrain implements AsyncDisposable {
 }
 
 /** Returns what delays a workload's move after a step of the drain; undefined if the workload has left. */
-function delayAfter({ id = "", step, detail = "" }: MoveStep, earlier?: MoveDelay): MoveDelay | undefined {
+function delayAfter(
+  { step, detail = "", reason = detail }: MoveStep,
+  earlier?: MoveDelay,
+): MoveDelay | undefined {
   switch (step) {
     case "moved":
     case "stopped":
       return undefined;
     case "failed":
-      return { reason: detail.replace(refusalPrefix(id), ""), isBlocked: true };
+      return { reason, isBlocked: true };
     case "waiting":
       return { reason: `it waits, because ${detail}`, isBlocked: true };
     default:

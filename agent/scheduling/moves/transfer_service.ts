@@ -17,6 +17,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Successor } from "../../workloads/workload.ts";
 import { BEING_SENT } from "../../storage/volumes/volume_copies.ts";
 import type { VolumeReceiver } from "./volume_receiver.ts";
+import { moveAction } from "./cluster_moves.ts";
 
 /** Maximum number of volumes that this node sends to other nodes concurrently. Further ones get `resource_exhausted`. */
 export const MAX_SENT_VOLUMES = 16;
@@ -178,10 +179,7 @@ async function movedVolumes(
 }
 
 function groupChanged(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", {
-    action: `move workload "${id}"`,
-    reason: `${reason}; try again`,
-  });
+  return new RuntimeError("precondition", { action: moveAction(id), reason: `${reason}; try again` });
 }
 
 /**

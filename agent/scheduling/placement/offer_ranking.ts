@@ -15,6 +15,7 @@ import { isVm } from "../../spec/vm.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
 import { isForeign } from "../../cluster/core/tags.ts";
 import { tieText } from "../../spec/home/home_text.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -363,13 +364,15 @@ export class OfferRanking {
    * Returns the error for a workload that no node has accepted. The error lists each node's reason, and
    * groups nodes with the same reason.
    */
-  error(): Error {
+  error(): RuntimeError {
     const { request, candidates } = this.#options;
-    const what = `Cannot place "${request.name || request.imageRef}"`;
+    const action = `place "${request.name || request.imageRef}"`;
+    const refusal = (reason: string) =>
+      new RuntimeError("exhausted", { action, reason }, { tag: "unplaced" });
     if (request.node !== "" && !candidates.some((each) => isCalled(each, request.node))) {
-      return new Error(`${what}: there is no node "${request.node}"`);
+      return refusal(`there is no node "${request.node}"`);
     }
-    if (candidates.length === 0) return new Error(`${what}: there is no node`);
+    if (candidates.length === 0) return refusal("there is no node");
     const byReason = new Map<string, string[]>();
     for (const { id, name } of candidates.toSorted((a, b) => a.name < b.name ? -1 : 1)) {
       const isSilent = this.#asked.has(id) && !this.#offers.has(id);
@@ -384,7 +387,7 @@ export class OfferRanking {
       const more = names.length - shown.length;
       parts.push(`${shown.join(", ")}${more > 0 ? ` and ${more} more` : ""}: ${reason}`);
     }
-    return new Error(`${what}: no node can run it (${parts.join("; ")})`);
+    return refusal(`no node can run it (${parts.join("; ")})`);
   }
 
   /**

@@ -250,7 +250,7 @@ export class VolumeCopies implements AsyncDisposable {
       if (this.reserved.has(name)) {
         throw new RuntimeError("unavailable", {
           action: `use volume "${name}"`,
-          reason: this.reserved.get(name),
+          reason: this.reserved.get(name)!,
         });
       }
       if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {

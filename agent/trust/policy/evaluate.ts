@@ -247,6 +247,7 @@ export function checkRequest(evaluation: Evaluation, options: { policy: Policy; 
   throw new RuntimeError(
     "denied",
     { action: `place "${options.what}"`, reason: refusalText(options.policy, refusing) },
+    { tag: "unplaced" },
   );
 }
 

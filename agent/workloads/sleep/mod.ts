@@ -8,7 +8,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { bareReason, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { SleepGate } from "../../../runtime/network/sleep/mod.ts";
 import { DEFAULT_LIMITS, type WorkloadActivity } from "../../proxy/mod.ts";
@@ -453,7 +453,7 @@ export class Sleeper implements WorkloadSleeper {
     try {
       ledger.change(id, workload.spec);
     } catch (error) {
-      await this.#refuse(workload, reasonOf(error));
+      await this.#refuse(workload, bareReason(error));
       throw error;
     }
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
@@ -575,7 +575,7 @@ export class Sleeper implements WorkloadSleeper {
 
   async #refuse(workload: Workload, reason: string): Promise<void> {
     const { id } = workload;
-    const text = `${STATE_REASONS["cannot-wake"]}: ${reason.replace(/^Cannot admit the workload: /, "")}`;
+    const text = `${STATE_REASONS["cannot-wake"]}: ${reason}`;
     if (workload.reason !== text) {
       workload.enter("sleeping", text, "cannot-wake");
       this.#context.emit("wake-failed", id, text);

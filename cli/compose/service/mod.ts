@@ -26,6 +26,7 @@ import { readTmpfs } from "./volume_entry.ts";
 import { readVolumes } from "./volumes.ts";
 import { inheritVolumes } from "./volumes_from.ts";
 import { serviceNameOf } from "../../parse/values.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** Readers for the keys of a service in Compose. */
 export const SERVICE_KEYS: KeyReaders = {
@@ -114,9 +115,11 @@ function checkTemplate({ section, template }: ServiceDraft): void {
   try {
     parseSpawn({ ...template, mounts }, { reservedPorts: new Set(), nodeName: "", isService: true });
   } catch (error) {
-    const { message } = error as Error;
-    const [, field = "", reason = message] = /^Cannot accept ([a-z_]+)\S* (.*)$/s.exec(message) ??
-      [];
+    if (!(error instanceof RuntimeError) || error.field === undefined) {
+      throw invalid(section, reasonOf(error), { cause: error });
+    }
+    const [field] = error.field.split(/[.[]/);
+    const reason = error.value === undefined ? error.reason : `"${error.value}": ${error.reason}`;
     throw invalid(entryOf(section, KEYS_OF_FIELDS[field] ?? field) ?? section, reason, { cause: error });
   }
 }
