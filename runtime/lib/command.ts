@@ -75,7 +75,7 @@ export interface CommandResult {
  */
 export class OutputTooLong extends RuntimeError {
   constructor(program: string, maxBytes: number) {
-    super("failed", `Cannot run "${program}": it has printed more than ${maxBytes} bytes`);
+    super("failed", { action: `run "${program}"`, reason: `it has printed more than ${maxBytes} bytes` });
   }
 }
 
@@ -105,7 +105,9 @@ export const runCommand: RunCommand = async (request) => {
       stderr: "piped",
     }).spawn();
   } catch (error) {
-    throw new RuntimeError("precondition", `Cannot run "${program}": ${reasonOf(error)}`, { cause: error });
+    throw new RuntimeError("precondition", { action: `run "${program}"`, reason: reasonOf(error) }, {
+      cause: error,
+    });
   }
   const kill = () => killChild(child);
   scope.signal.addEventListener("abort", kill, { once: true });
@@ -122,7 +124,10 @@ export const runCommand: RunCommand = async (request) => {
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
     if (scope.signal.aborted) {
-      throw new RuntimeError("timeout", `Cannot run "${program}": timed out after ${timeoutMs} ms`);
+      throw new RuntimeError("timeout", {
+        action: `run "${program}"`,
+        reason: `timed out after ${timeoutMs} ms`,
+      });
     }
     return { code: status.code, ...status.signal !== null && { signal: status.signal }, stdout, stderr };
   } finally {
@@ -149,7 +154,7 @@ async function awaitUnlessIdle(
   } catch (cause) {
     killChild(child);
     await child.status;
-    throw new RuntimeError("timeout", `Cannot run "${program}": ${reasonOf(cause)}`, { cause });
+    throw new RuntimeError("timeout", { action: `run "${program}"`, reason: reasonOf(cause) }, { cause });
   }
 }
 
@@ -197,7 +202,9 @@ export function helperEnvironment(): { PATH: string } {
 }
 
 function canceled(program: string, signal: AbortSignal): RuntimeError {
-  return new RuntimeError("canceled", `Cannot run "${program}": canceled`, { cause: signal.reason });
+  return new RuntimeError("canceled", { action: `run "${program}"`, reason: "canceled" }, {
+    cause: signal.reason,
+  });
 }
 
 /**

@@ -117,7 +117,7 @@ export async function syncTree(dir: string, signal?: AbortSignal): Promise<void>
     }));
   } catch (cause) {
     signal?.throwIfAborted();
-    throw new RuntimeError("failed", `Cannot sync "${dir}": ${reasonOf(cause)}`, { cause });
+    throw new RuntimeError("failed", { action: `sync "${dir}"`, reason: reasonOf(cause) }, { cause });
   }
 }
 
@@ -125,7 +125,9 @@ export async function syncTree(dir: string, signal?: AbortSignal): Promise<void>
 export async function syncFileSystem(path?: string, signal?: AbortSignal): Promise<void> {
   const args = path === undefined ? [] : ["--file-system", "--", path];
   const { code, stderr } = await runCommand({ program: "sync", args, timeoutMs: Infinity, signal });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot sync "${path ?? "/"}": ${stderr.trim()}`);
+  if (code !== 0) {
+    throw new RuntimeError("failed", { action: `sync "${path ?? "/"}"`, reason: stderr.trim() });
+  }
 }
 
 /**

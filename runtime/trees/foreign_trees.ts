@@ -64,7 +64,7 @@ export class PathError extends RuntimeError {
   constructor(path: string, errno: number) {
     super(
       errno === 2 || errno === 20 ? "not-found" : "precondition",
-      `Cannot open "${path.slice(0, 256)}": ${REASONS[errno] ?? `system error (errno ${errno})`}`,
+      { action: `open "${path.slice(0, 256)}"`, reason: REASONS[errno] ?? `system error (errno ${errno})` },
     );
     this.errno = errno;
   }

@@ -103,7 +103,10 @@ export class VolumeStore {
   /** Returns the path of a volume's directory. Throws `invalid` for an invalid name. */
   path(name: string): string {
     if (isVolumeName(name)) return `${this.dir}/${name}`;
-    throw new RuntimeError("invalid", `Cannot use volume "${name.slice(0, 64)}": ${VOLUME_NAME_RULE}`);
+    throw new RuntimeError("invalid", {
+      action: `use volume "${name.slice(0, 64)}"`,
+      reason: VOLUME_NAME_RULE,
+    });
   }
 
   /** Returns all volumes, or reads only the wanted ones. They are ordered by name. */
@@ -151,7 +154,7 @@ export class VolumeStore {
     const path = this.path(volume.name);
     const refusal = new RuntimeError(
       "already-exists",
-      `Cannot create volume "${volume.name}": it exists already`,
+      { action: `create volume "${volume.name}"`, reason: "it exists already" },
     );
     if (await isDirectory(path)) throw refusal;
     // Build the volume in a temporary directory whose name has the same prefix as removed volumes. If the

@@ -65,5 +65,5 @@ export class NodeSources {
 }
 
 function refusal(path: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot read "${path.slice(0, 256)}": ${reason}`);
+  return new RuntimeError("precondition", { action: `read "${path.slice(0, 256)}"`, reason });
 }

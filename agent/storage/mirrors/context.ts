@@ -62,5 +62,5 @@ export function refusal(
   name: string,
   { action, reason, code = "precondition" }: { action: string; reason: string; code?: RuntimeErrorCode },
 ): RuntimeError {
-  return new RuntimeError(code, `Cannot ${action} volume "${name.slice(0, 128)}": ${reason}`);
+  return new RuntimeError(code, { action: `${action} volume "${name.slice(0, 128)}"`, reason });
 }

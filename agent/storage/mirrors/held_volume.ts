@@ -17,7 +17,7 @@ import { amend, isPrimary, raiseDefaultMinimum } from "./core/steps.ts";
 import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
-import { StallWatch } from "./workload_states/stall_watch.ts";
+import { BlockedWrites, StallWatch } from "./workload_states/stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
@@ -79,8 +79,9 @@ interface Task {
   retryMs?: number;
   work(): Promise<void> | undefined;
   running?: Promise<void>;
-  /** When the task's latest run ended, in monotonic milliseconds. `failure` is that run's error, if any. */
+  /** When the task's latest run ended, in monotonic milliseconds. `failure` is the text of its `error`. */
   endedMs?: number;
+  error?: unknown;
   failure?: string;
 }
 
@@ -105,7 +106,7 @@ export class HeldVolume {
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
   readonly #tasks: Record<"stalls" | "watch" | "repair" | "track" | "upkeep" | "spare" | "compare", Task> = {
-    stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.failure) },
+    stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.error) },
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
@@ -345,7 +346,7 @@ export class HeldVolume {
 
   /** Starts a periodic task, unless its previous run is still in progress. */
   #begin(name: string, task: Task): void {
-    const finish = (reason?: string) => {
+    const finish = (reason?: string, error?: unknown) => {
       if (reason !== undefined && reason !== task.failure && this.isHeld) {
         this.#context.log.warn("a mirrored volume has a problem", {
           volume: this.mount.name,
@@ -354,10 +355,11 @@ export class HeldVolume {
         });
       }
       task.failure = reason;
+      task.error = error;
       task.endedMs = performance.now();
       task.running = undefined;
     };
-    task.running ??= Promise.try(task.work).then(() => finish(), (error) => finish(reasonOf(error)));
+    task.running ??= Promise.try(task.work).then(() => finish(), (error) => finish(reasonOf(error), error));
   }
 
   async #watch(): Promise<void> {
@@ -392,7 +394,7 @@ export class HeldVolume {
       }
       this.#servedMs = performance.now();
     } catch (cause) {
-      const reason = `its writes are blocked: ${reasonOf(cause)}`;
+      const blocked = new BlockedWrites(cause);
       const isShort = cause instanceof CopiesMissingError;
       const hasWaited = this.#tasks.watch.failure !== undefined &&
         (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
@@ -403,9 +405,9 @@ export class HeldVolume {
       const isOver = isHopeless || (hasWaited && await mount.copy.primary.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {
         if (isShort && !isHopeless) this.#shortSinceMs = this.#servedMs;
-        await this.#restart(reason);
+        await this.#restart(blocked);
       }
-      throw new Error(reason, { cause });
+      throw blocked;
     }
   }
 
@@ -454,12 +456,13 @@ export class HeldVolume {
    * Force-unmounts the volume and kills its workloads. They restart after `meanwhile` has finished, once the
    * volume can be mounted again.
    */
-  async #restart(reason: string, meanwhile?: () => Promise<void>): Promise<void> {
+  async #restart(cause: string | BlockedWrites, meanwhile?: () => Promise<void>): Promise<void> {
+    const reason = reasonOf(cause);
     const { manager, note } = this.#context;
     const { name } = this.mount;
     note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`);
     this.#blocked = reason;
-    await this.#stalls.interrupted(reason);
+    await this.#stalls.interrupted(cause);
     try {
       // Kill the workloads and force-unmount the volume concurrently. A process that is blocked in a write to
       // the volume cannot exit before the unmount.

@@ -724,7 +724,7 @@ export class VolumeMount {
       // The volume has too few copies in sync. Ask other nodes (witnesses) whether this node or its mirrors
       // are at fault. If this node's network is the cause, the witnesses make a mirror take over.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
-      throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
+      throw new CopiesMissingError("unavailable", this.#unavailable(step.value));
     }
     this.#isUnfinished = false;
     this.#suspicion = undefined;
@@ -814,7 +814,7 @@ export class VolumeMount {
     this.#mounted = this.dataPath = undefined;
   }
 
-  #unavailable(reason: string): Error {
+  #unavailable(reason: string): RuntimeError {
     return refusal(this.name, { action: "use", reason, code: "unavailable" });
   }
 }

@@ -51,8 +51,8 @@ function requireRoot(context: HandlerContext): void {
 }
 
 function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {
-  const reason = reasonOf(cause).replace(/^Cannot (\w+ (volume )?".*?"|copy the volumes): /, "");
+  const reason = cause instanceof RuntimeError && cause.field === undefined ? cause.reason : reasonOf(cause);
   const subject = path === undefined ? "the changes" : `"${path.slice(0, 512)}"`;
-  const message = `Cannot copy ${subject} to volume "${volume.slice(0, 128)}": ${reason}`;
-  return new RuntimeError("precondition", message, { cause });
+  const action = `copy ${subject} to volume "${volume.slice(0, 128)}"`;
+  return new RuntimeError("precondition", { action, reason }, { cause });
 }

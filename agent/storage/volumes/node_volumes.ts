@@ -645,7 +645,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const [needed, free] = [neededBytes, freeBytes].map((bytes) => Math.max(0, Math.ceil(bytes / 2 ** 20)));
     throw new RuntimeError(
       "exhausted",
-      `Cannot ${action}: ${needed} MiB are needed, ${free} MiB are free`,
+      { action, reason: `${needed} MiB are needed, ${free} MiB are free` },
       { tag: "volume-disk-full" },
     );
   }
@@ -692,7 +692,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (primaries.length > 0) {
       const nodes = primaries.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
       const reason = `it exists already, on ${nodes}; choose another name`;
-      throw new RuntimeError("precondition", `Cannot create volume "${name}": ${reason}`);
+      throw new RuntimeError("precondition", { action: `create volume "${name}"`, reason });
     }
     const reason = cluster.uncertainty() ?? await cluster.objection(name);
     if (reason !== undefined) throw refusal(name, reason);
@@ -735,5 +735,5 @@ export function dataIsOn(primaries: readonly Pick<VolumePrimary, "nodeName">[]):
 }
 
 function refusal(name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot use volume "${name}": ${reason}`);
+  return new RuntimeError("precondition", { action: `use volume "${name}"`, reason });
 }

@@ -4,17 +4,20 @@ import type { Workload } from "../../../workloads/workload.ts";
 import { hasImage } from "../../volumes/core/mirroring.ts";
 import type { MirrorContext } from "../context.ts";
 import type { VolumeMount } from "../volume_mount.ts";
+import { bareReason, reasonOf } from "../../../../runtime/lib/errors.ts";
 
 /**
  * A volume counts as stalled if its last acknowledged heartbeat write is older than this many milliseconds. A
  * dead mirror is dropped sooner, so it does not cause this state.
  */
 export const STALLED_MS = 12_000;
-/**
- * Matches the generic start of a volume's error message, which only says that the volume accepts no writes,
- * before the actual reason.
- */
-const PREAMBLE = /^(its writes are blocked: )?(Cannot use volume "[^"]*": )?/;
+
+/** The problem of a mounted volume whose writes wait because of `cause`. */
+export class BlockedWrites extends Error {
+  constructor(cause: unknown) {
+    super(`its writes are blocked: ${reasonOf(cause)}`, { cause });
+  }
+}
 
 /**
  * Marks the workloads of a mirrored volume as stalled while the volume accepts no writes, so that no node
@@ -36,7 +39,7 @@ export class StallWatch implements Disposable {
    * Marks the volume's workloads as stalled if the volume accepts no writes, and clears that mark otherwise.
    * `cause` is the volume's problem, if known. A healthy volume is measured only every few seconds.
    */
-  async look(cause = "a disk or a mirror does not respond"): Promise<void> {
+  async look(cause: unknown = "a disk or a mirror does not respond"): Promise<void> {
     const isMarked = this.#marked.size > 0;
     if (!isMarked && performance.now() - (this.#wellMs ?? -Infinity) < STALLED_MS) return;
     // After a forced unmount, keep the workloads marked as stalled until the volume is mounted again.
@@ -50,7 +53,7 @@ export class StallWatch implements Disposable {
    * Marks the workloads as stalled immediately, because the volume is about to be force-unmounted. Never
    * throws.
    */
-  async interrupted(cause: string): Promise<void> {
+  async interrupted(cause: unknown): Promise<void> {
     // Find out how long writes have been waiting. That can fail, because a broken mount may have no record of
     // its heartbeat writes.
     const waitedMs = await Promise.try(() => this.#mount.copy.primary.unansweredMs()).catch(() => Infinity);
@@ -78,8 +81,10 @@ export class StallWatch implements Disposable {
     return this.#context.manager.usersOf(this.#mount.name).filter(({ phase }) => phase === "running");
   }
 
-  #mark(cause: string, waitedMs: number): void {
-    const reason = `volume "${this.#mount.name}" accepts no writes: ${cause.replace(PREAMBLE, "")}`;
+  #mark(cause: unknown, waitedMs: number): void {
+    const volume = `volume "${this.#mount.name}"`;
+    const why = bareReason(cause instanceof BlockedWrites ? cause.cause : cause, `use ${volume}`);
+    const reason = `${volume} accepts no writes: ${why}`;
     for (const workload of this.#running()) {
       // If the workload is already marked as stalled because of another volume, keep that reason.
       if (workload.stall !== undefined && !this.#marked.has(workload)) continue;
