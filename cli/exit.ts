@@ -18,19 +18,31 @@ export const exitCode = {
  */
 export const checkCode = { ok: 0, warning: 1, critical: 2, unknown: 3 } as const;
 
+interface CommandErrorOptions extends ErrorOptions {
+  /** What the message names before the reason: a flag, or a failed action such as `Cannot deploy "shop"`. */
+  subject?: string;
+}
+
 /** Error that ends a command with one line on stderr and an exit code. */
 export class CommandError extends Error {
   override readonly name: string = "CommandError";
-  constructor(message: string, readonly code: number = exitCode.failed, options?: ErrorOptions) {
-    super(message, options);
+  readonly subject?: string;
+
+  constructor(
+    readonly reason: string,
+    readonly code: number = exitCode.failed,
+    options?: CommandErrorOptions,
+  ) {
+    super(options?.subject === undefined ? reason : `${options.subject}: ${reason}`, options);
+    this.subject = options?.subject;
   }
 }
 
 /** Error for invalid input, thrown before the command changes anything. The message names the flag and its value. */
 export class UsageError extends CommandError {
   override readonly name = "UsageError";
-  constructor(message: string, options?: ErrorOptions) {
-    super(message, exitCode.usage, options);
+  constructor(reason: string, options?: CommandErrorOptions) {
+    super(reason, exitCode.usage, options);
   }
 }
 

@@ -11,18 +11,19 @@ export function logLimits(
   given: readonly (readonly [string, string])[] = [],
 ): { logMaxBytes: number; logMaxFiles: number } {
   const { "max-size": size, "max-file": files = "1", ...others } = Object.fromEntries(given);
+  const subject = "--log-opt";
   const [unknown] = Object.keys(others);
   if (unknown !== undefined) {
-    throw new UsageError(`--log-opt: "${printable(unknown)}" is neither max-size nor max-file`);
+    throw new UsageError(`"${printable(unknown)}" is neither max-size nor max-file`, { subject });
   }
   if (size === undefined) {
-    if (given.length > 0) throw new UsageError("--log-opt: max-file needs max-size");
+    if (given.length > 0) throw new UsageError("max-file needs max-size", { subject });
     return { logMaxBytes: 0, logMaxFiles: 0 };
   }
   try {
     return { logMaxBytes: parseBytes(size), logMaxFiles: parseInteger(files, 1, 1_000) - 1 };
   } catch (error) {
-    throw new UsageError(`--log-opt: ${(error as Error).message}`, { cause: error });
+    throw new UsageError((error as Error).message, { subject, cause: error });
   }
 }
 
@@ -47,7 +48,8 @@ function readProfile(path: string, io: Pick<Io, "readTextFile">): string {
     parseJsonFile(text); // The agent checks the content, but cannot name the file.
     return text;
   } catch (error) {
-    throw new UsageError(`--security-opt: Cannot read "${path}": ${(error as Error).message}`, {
+    throw new UsageError(`Cannot read "${path}": ${(error as Error).message}`, {
+      subject: "--security-opt",
       cause: error,
     });
   }

@@ -26,23 +26,25 @@ export function runtimeErrorFromConnect(error: unknown, call: FailedCall): Runti
   if (error instanceof RuntimeError) return error;
   const failure = ConnectError.from(error);
   if (call.signal?.aborted) {
-    return new RuntimeError("canceled", `Cannot ${call.what}: canceled`, {
+    return new RuntimeError("canceled", { action: call.what, reason: "canceled" }, {
       cause: call.signal.reason ?? error,
     });
   }
   if (isConnectionLoss(failure)) {
     return new RuntimeError(
       "unavailable",
-      `Cannot ${call.what}: containerd at ${call.socket} does not respond (${failure.rawMessage})`,
+      { action: call.what, reason: `containerd at ${call.socket} does not respond (${failure.rawMessage})` },
       { cause: error },
     );
   }
   if (failure.code === Code.DeadlineExceeded) {
-    return new RuntimeError("timeout", `Cannot ${call.what}: containerd did not respond in time`, {
+    return new RuntimeError("timeout", { action: call.what, reason: "containerd did not respond in time" }, {
       cause: error,
     });
   }
-  return new RuntimeError(codeOf(failure), `Cannot ${call.what}: ${failure.rawMessage}`, { cause: error });
+  return new RuntimeError(codeOf(failure), { action: call.what, reason: failure.rawMessage }, {
+    cause: error,
+  });
 }
 
 /** Reports whether the error means that an object does not exist. */

@@ -101,7 +101,7 @@ interface DockerConfig {
 
 async function readConfig(file: string): Promise<DockerConfig | undefined> {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("precondition", `Cannot read registry credentials "${file}": ${reason}`);
+    throw new RuntimeError("precondition", { action: `read registry credentials "${file}"`, reason });
   };
   let value: unknown;
   try {
@@ -113,7 +113,7 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
     if (cause instanceof RuntimeError) throw cause;
     throw new RuntimeError(
       "precondition",
-      `Cannot read registry credentials "${file}": ${(cause as Error).message}`,
+      { action: `read registry credentials "${file}"`, reason: (cause as Error).message },
       {
         cause,
       },
@@ -146,7 +146,10 @@ function fromEntry(
   if (colon < 1) {
     throw new RuntimeError(
       "precondition",
-      `Cannot use the credentials for "${registry}" in "${file}": auth is not base64 of user:password`,
+      {
+        action: `use the credentials for "${registry}" in "${file}"`,
+        reason: "auth is not base64 of user:password",
+      },
     );
   }
   return { kind: "basic", username: decoded.slice(0, colon), password: decoded.slice(colon + 1) };
@@ -159,7 +162,9 @@ async function askHelper(
 ): Promise<Credentials | undefined> {
   const { server, signal } = options;
   const refuse = (reason: string, cause?: unknown): never => {
-    throw new RuntimeError("precondition", `Cannot ask credential helper "${helper}": ${reason}`, { cause });
+    throw new RuntimeError("precondition", { action: `ask credential helper "${helper}"`, reason }, {
+      cause,
+    });
   };
   if (!/^[A-Za-z0-9_-]+$/.test(helper)) return refuse("its name may contain only letters, digits, _ and -");
   const program = `docker-credential-${helper}`;
@@ -188,7 +193,7 @@ async function askHelper(
       child.status,
     ]);
     if (signal?.aborted) {
-      throw new RuntimeError("canceled", `Cannot ask credential helper "${helper}": canceled`);
+      throw new RuntimeError("canceled", { action: `ask credential helper "${helper}"`, reason: "canceled" });
     }
     if (deadline.signal.aborted) return refuse(`no response within ${HELPER_TIMEOUT_MS} ms`);
     if (code !== 0) {
@@ -257,7 +262,7 @@ export async function answerChallenge(
     if (credentials?.kind !== "basic") {
       throw new RuntimeError(
         "unauthenticated",
-        `Cannot use registry "${registry}": it requires a user name and password`,
+        { action: `use registry "${registry}"`, reason: "it requires a user name and password" },
       );
     }
     const value = basicAuthorization(credentials.username, credentials.password);
@@ -298,7 +303,7 @@ async function readToken(
   const refuse = (reason: string, code: "unauthenticated" | "unavailable"): never => {
     throw new RuntimeError(
       code,
-      `Cannot get a token for registry "${context.registry}" from "${context.realmHost}": ${reason}`,
+      { action: `get a token for registry "${context.registry}" from "${context.realmHost}"`, reason },
     );
   };
   if (response.status === 401 || response.status === 403) {
@@ -336,7 +341,10 @@ function parseRealm(realm: string | undefined, registry: string): URL {
   try {
     return new URL(realm ?? "");
   } catch (cause) {
-    throw new RuntimeError("unavailable", `Cannot use registry "${registry}": its token realm is not a URL`, {
+    throw new RuntimeError("unavailable", {
+      action: `use registry "${registry}"`,
+      reason: "its token realm is not a URL",
+    }, {
       cause,
     });
   }

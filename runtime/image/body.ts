@@ -13,7 +13,10 @@ export async function boundedBytes(response: Response, maxBytes: number, what: s
   for await (const chunk of response.body ?? []) {
     length += chunk.length;
     if (length > maxBytes) {
-      throw new RuntimeError("invalid", `Cannot read ${what}: it is larger than ${maxBytes} bytes`);
+      throw new RuntimeError("invalid", {
+        action: `read ${what}`,
+        reason: `it is larger than ${maxBytes} bytes`,
+      });
     }
     chunks.push(chunk);
   }
@@ -52,7 +55,10 @@ export function decoded(
   } catch (cause) {
     throw new RuntimeError(
       "invalid",
-      `Cannot read a response with the content encoding "${options.coding}": ${(cause as Error).message}`,
+      {
+        action: `read a response with the content encoding "${options.coding}"`,
+        reason: (cause as Error).message,
+      },
       { cause },
     );
   }

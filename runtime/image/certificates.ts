@@ -50,7 +50,10 @@ export async function readCertificates(dir: string): Promise<RegistryCertificate
 
 /** Returns the error for a directory whose files cannot be read or used. */
 export function unusableCertificates(dir: string, cause: unknown): RuntimeError {
-  return new RuntimeError("precondition", `Cannot use the certificates in "${dir}": ${reasonOf(cause)}`, {
+  return new RuntimeError("precondition", {
+    action: `use the certificates in "${dir}"`,
+    reason: reasonOf(cause),
+  }, {
     cause,
   });
 }

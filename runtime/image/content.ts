@@ -67,7 +67,7 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
   if (written.digest === digest) return { digest, existed: false };
   throw new RuntimeError(
     "failed",
-    `Cannot repair content "${digest}": the received data has digest ${written.digest}`,
+    { action: `repair content "${digest}"`, reason: `the received data has digest ${written.digest}` },
   );
 }
 
@@ -200,7 +200,10 @@ async function writeAndCommit(options: IngestOptions): Promise<{ digest: string;
     if (Number(answer.offset) !== offset) {
       throw new RuntimeError(
         "failed",
-        `Cannot store content "${digest || ref}": containerd is at offset ${answer.offset}, not ${offset}`,
+        {
+          action: `store content "${digest || ref}"`,
+          reason: `containerd is at offset ${answer.offset}, not ${offset}`,
+        },
       );
     }
     options.onOffset?.(offset);
@@ -223,9 +226,10 @@ async function writeAndCommit(options: IngestOptions): Promise<{ digest: string;
     if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
     throw new RuntimeError(
       "failed",
-      `Cannot store content "${
-        digest || ref
-      }": ${size} bytes were received, but the digest or size does not match`,
+      {
+        action: `store content "${digest || ref}"`,
+        reason: `${size} bytes were received, but the digest or size does not match`,
+      },
       {
         cause: error,
       },
@@ -253,7 +257,12 @@ class WriteSession implements Disposable {
   async ask(request: MessageInitShape<typeof WriteContentRequestSchema>): Promise<WriteContentResponse> {
     this.#next.resolve(request);
     const { value, done } = await this.#answers.next();
-    if (done) throw new RuntimeError("unavailable", "Cannot store content: containerd closed the stream");
+    if (done) {
+      throw new RuntimeError("unavailable", {
+        action: "store content",
+        reason: "containerd closed the stream",
+      });
+    }
     return value;
   }
 
@@ -292,7 +301,7 @@ export async function readContent(
   if (size > options.maxBytes) {
     throw new RuntimeError(
       "invalid",
-      `Cannot read content "${digest}": it is larger than ${options.maxBytes} bytes`,
+      { action: `read content "${digest}"`, reason: `it is larger than ${options.maxBytes} bytes` },
     );
   }
   const bytes = new Uint8Array(size);
@@ -306,7 +315,7 @@ export async function readContent(
   if (offset !== size) {
     throw new RuntimeError(
       "failed",
-      `Cannot read content "${digest}": ${offset} of ${size} bytes were received`,
+      { action: `read content "${digest}"`, reason: `${offset} of ${size} bytes were received` },
     );
   }
   return bytes;

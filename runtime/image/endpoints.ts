@@ -34,7 +34,10 @@ export function endpointsOf(reference: Reference, options: EndpointOptions): End
   if (reference.registry === BUILT_REGISTRY) {
     throw new RuntimeError(
       "not-found",
-      `Cannot pull image "${reference.name}": no reachable node has this build; deploy its application again`,
+      {
+        action: `pull image "${reference.name}"`,
+        reason: "no reachable node has this build; deploy its application again",
+      },
     );
   }
   const mirrors = (options.mirrors[reference.registry] ?? []).map((mirror): Endpoint => {
@@ -73,7 +76,10 @@ export function requireAllowedScheme(url: URL, insecureRegistries: readonly stri
   if (url.protocol === "http:" && mayBePlain(url.host, insecureRegistries)) return;
   throw new RuntimeError(
     "precondition",
-    `Cannot reach registry "${url.host}": plain HTTP is for loopback and --insecure-registry hosts only`,
+    {
+      action: `reach registry "${url.host}"`,
+      reason: "plain HTTP is for loopback and --insecure-registry hosts only",
+    },
   );
 }
 
@@ -96,7 +102,7 @@ export function requireAllowedTarget(
   const refuse = (reason: string) => {
     throw new RuntimeError(
       "precondition",
-      `Cannot reach registry "${from.host}": it ${what} ${to.protocol}//${to.host}, ${reason}`,
+      { action: `reach registry "${from.host}"`, reason: `it ${what} ${to.protocol}//${to.host}, ${reason}` },
     );
   };
   if (from.protocol === "https:" && to.protocol !== "https:") refuse("which is not HTTPS");
@@ -125,8 +131,11 @@ export async function requirePublicTarget(
   if (!await isPrivate(to) || await isPrivate(from)) return;
   throw new RuntimeError(
     "precondition",
-    `Cannot reach registry "${from.host}": it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
-      `${commandLine`--insecure-registry ${to.host}`} allows that`,
+    {
+      action: `reach registry "${from.host}"`,
+      reason: `it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
+        `${commandLine`--insecure-registry ${to.host}`} allows that`,
+    },
   );
 }
 

@@ -38,7 +38,10 @@ export class IngestFile implements Disposable {
    */
   async complete({ size, source, onOffset }: BlobSource): Promise<boolean> {
     if (!this.#file.tryLockSync(true)) {
-      throw new RuntimeError("unavailable", `Cannot store content "${this.#name}": its file is locked`);
+      throw new RuntimeError("unavailable", {
+        action: `store content "${this.#name}"`,
+        reason: "its file is locked",
+      });
     }
     let offset = this.#file.seekSync(0, Deno.SeekMode.End);
     // If another pull has already committed the blob, the file is renamed, and must not be written to.
@@ -84,7 +87,9 @@ export class IngestFile implements Disposable {
 
   readonly #notStored = (cause: unknown): never => {
     const code = /os error 28/.test(`${cause}`) ? "exhausted" : "failed";
-    throw new RuntimeError(code, `Cannot store content "${this.#name}": ${reasonOf(cause)}`, { cause });
+    throw new RuntimeError(code, { action: `store content "${this.#name}"`, reason: reasonOf(cause) }, {
+      cause,
+    });
   };
 }
 

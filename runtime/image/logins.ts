@@ -74,5 +74,6 @@ export function isRejection(error: unknown): error is RuntimeError {
 }
 
 function withAdvice(rejection: RuntimeError, advice: string): RuntimeError {
-  return new RuntimeError(rejection.code, `${rejection.message}; ${advice}`, { cause: rejection });
+  const { code, action, reason } = rejection;
+  return new RuntimeError(code, { action, reason: `${reason}; ${advice}` }, { cause: rejection });
 }

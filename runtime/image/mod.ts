@@ -265,7 +265,7 @@ export class ImageStore implements AsyncDisposable {
     } catch (cause) {
       if (signal?.aborted || !deadline.signal.aborted) throw cause;
       const reason = `no usable response within ${RESOLVE_MS / 1000} s`;
-      throw new RuntimeError("unavailable", `Cannot reach registry "${reference.registry}": ${reason}`, {
+      throw new RuntimeError("unavailable", { action: `reach registry "${reference.registry}"`, reason }, {
         cause,
       });
     }
@@ -420,11 +420,10 @@ export class ImageStore implements AsyncDisposable {
       return await this.#pull(parseReference(`${registry}/${repository}@${digest}`), options);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code === "canceled") throw error;
+      const { code, action = "pull it", reason } = error;
       throw new RuntimeError(
-        error.code,
-        `Cannot use image "${name}" in the version ${digest}: it is not on this node, and ${
-          error.message.replace(/^Cannot /, "the node cannot ")
-        }`,
+        code,
+        `Cannot use image "${name}" in the version ${digest}: it is not on this node, and the node cannot ${action}: ${reason}`,
         { cause: error },
       );
     }
@@ -441,7 +440,7 @@ export class ImageStore implements AsyncDisposable {
     if (image === undefined) {
       throw new RuntimeError(
         "failed",
-        `Cannot pull image "${reference.name}": it was removed during the pull`,
+        { action: `pull image "${reference.name}"`, reason: "it was removed during the pull" },
       );
     }
     return image;

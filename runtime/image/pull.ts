@@ -72,9 +72,13 @@ export function pullImage(
         failure.abort(error);
         await pull.settled();
         if (options.signal?.aborted) {
-          throw new RuntimeError("canceled", `Cannot pull image "${reference.name}": canceled`, {
-            cause: error,
-          });
+          throw new RuntimeError(
+            "canceled",
+            { action: `pull image "${reference.name}"`, reason: "canceled" },
+            {
+              cause: error,
+            },
+          );
         }
         if (!pull.isRetryable || attempt === MAX_ATTEMPTS) throw error;
       }
@@ -218,7 +222,7 @@ class Pull {
         const reason = `layer ${digest} has ${formatSize(size)}, and ${
           formatSize(MAX_LAYER_BYTES)
         } is the limit`;
-        throw new RuntimeError("invalid", `Cannot pull image "${reference.name}": ${reason}`);
+        throw new RuntimeError("invalid", { action: `pull image "${reference.name}"`, reason });
       }
       if (!await hasContent(this.context.client, digest, signal)) missingBytes += size;
     }
@@ -346,7 +350,10 @@ class ImageSource {
 
   #notOnMembers(digest: string): RuntimeError {
     const { name } = this.#image.reference;
-    return new RuntimeError("not-found", `Cannot pull image "${name}": no reachable node has ${digest}`);
+    return new RuntimeError("not-found", {
+      action: `pull image "${name}"`,
+      reason: `no reachable node has ${digest}`,
+    });
   }
 
   /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */

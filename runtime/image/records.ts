@@ -43,11 +43,15 @@ export function checkConfig(
   if (config.diffIds.length !== manifest.layers.length) {
     throw new RuntimeError(
       "invalid",
-      `Cannot use image "${image}": its configuration names ${config.diffIds.length} layers, its manifest ${manifest.layers.length}`,
+      {
+        action: `use image "${image}"`,
+        reason:
+          `its configuration names ${config.diffIds.length} layers, its manifest ${manifest.layers.length}`,
+      },
     );
   }
   if (manifest.layers.length === 0) {
-    throw new RuntimeError("invalid", `Cannot use image "${image}": it has no layers`);
+    throw new RuntimeError("invalid", { action: `use image "${image}"`, reason: "it has no layers" });
   }
   return config;
 }

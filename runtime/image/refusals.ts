@@ -40,9 +40,7 @@ export async function refusal(
 ): Promise<Error> {
   const { status } = response;
   const isLogin = reference.repository === "";
-  const what = isLogin
-    ? `Cannot log in to registry "${reference.registry}"`
-    : `Cannot pull image "${reference.name}"`;
+  const action = isLogin ? `log in to registry "${reference.registry}"` : `pull image "${reference.name}"`;
   const temporary = await temporaryFailure(response, "the registry");
   if (temporary !== undefined) return temporary;
   const explanation = await explanationOf(response);
@@ -55,11 +53,15 @@ export async function refusal(
       : `the repository does not exist, or ${
         authorization === "anonymous" ? "needs a login" : "the credentials give no access to it"
       }`;
-    return new RuntimeError("unauthenticated", `${what}: ${reason} (status ${status}${explanation})`);
+    return new RuntimeError("unauthenticated", {
+      action,
+      reason: `${reason} (status ${status}${explanation})`,
+    });
   }
   if (status === 404 && !isLogin) {
     const missing = path.startsWith("manifests/") ? "such image" : path.replace("blobs/", "blob ");
-    return new RuntimeError("not-found", `${what}: the registry has no ${missing}${explanation}`);
+    return new RuntimeError("not-found", { action, reason: `the registry has no ${missing}${explanation}` });
   }
-  return new RuntimeError("failed", `${what}: the registry responded with status ${status}${explanation}`);
+  const reason = `the registry responded with status ${status}${explanation}`;
+  return new RuntimeError("failed", { action, reason });
 }

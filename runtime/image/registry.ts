@@ -194,7 +194,7 @@ export class RegistryClient implements Disposable {
     }
     throw new RuntimeError(
       "unavailable",
-      `Cannot reach registry "${reference.registry}": ${silence?.message}`,
+      { action: `reach registry "${reference.registry}"`, reason: `${silence?.message}` },
       { cause: silence },
     );
   }
@@ -236,7 +236,7 @@ export class RegistryClient implements Disposable {
           if (expected !== undefined && digest !== expected) {
             throw new RuntimeError(
               "failed",
-              `Cannot ${what}: the manifest's digest is ${digest}, not ${expected}`,
+              { action: what, reason: `the manifest's digest is ${digest}, not ${expected}` },
             );
           }
           const mediaType = manifestType(bytes, headers.get("content-type") ?? "", reference.name);
@@ -310,7 +310,7 @@ export class RegistryClient implements Disposable {
           if (position + rest.length > descriptor.size) {
             throw new RuntimeError(
               "failed",
-              `Cannot ${what}: it is larger than the ${descriptor.size} bytes announced`,
+              { action: what, reason: `it is larger than the ${descriptor.size} bytes announced` },
             );
           }
           position += rest.length;
@@ -321,7 +321,7 @@ export class RegistryClient implements Disposable {
       } catch (error) {
         if (!(error instanceof TransientError)) throw error;
         if (++failures >= MAX_BLOB_ATTEMPTS) {
-          throw new RuntimeError("unavailable", `Cannot ${what}: ${error.message}`, { cause: error });
+          throw new RuntimeError("unavailable", { action: what, reason: error.message }, { cause: error });
         }
         await this.#wait(retryDelayMs(failures, Math.random(), error.afterMs), signal);
       }
@@ -436,7 +436,7 @@ export class RegistryClient implements Disposable {
     if (challenge === undefined) {
       throw new RuntimeError(
         "unauthenticated",
-        `Cannot use registry "${registry}": it offers no supported authentication scheme`,
+        { action: `use registry "${registry}"`, reason: "it offers no supported authentication scheme" },
       );
     }
     return await answerChallenge(challenge, {
@@ -490,13 +490,13 @@ export class RegistryClient implements Disposable {
       if (next === null) {
         throw new RuntimeError(
           "failed",
-          `Cannot reach registry "${start.host}": it redirects to something that is not a URL`,
+          { action: `reach registry "${start.host}"`, reason: "it redirects to something that is not a URL" },
         );
       }
       if (hops >= MAX_REDIRECTS) {
         throw new RuntimeError(
           "failed",
-          `Cannot reach registry "${start.host}": more than ${MAX_REDIRECTS} redirects`,
+          { action: `reach registry "${start.host}"`, reason: `more than ${MAX_REDIRECTS} redirects` },
         );
       }
       await this.#requireAllowed(url, next, { what: "redirects to", signal: init.signal });
@@ -601,7 +601,10 @@ export function startOf(response: Response, wanted: number, what: string): numbe
   if (response.status === 200) return 0;
   const start = /^bytes (\d+)-/.exec(response.headers.get("content-range") ?? "")?.[1];
   if (start === undefined || Number(start) > wanted) {
-    throw new RuntimeError("failed", `Cannot ${what}: the registry sent another range than was asked for`);
+    throw new RuntimeError("failed", {
+      action: what,
+      reason: "the registry sent another range than was asked for",
+    });
   }
   return Number(start);
 }
@@ -613,9 +616,6 @@ function redirectRejected(
 ): RuntimeError {
   const remedy =
     "Logins do not follow redirects, so use that host in the name of a private image, and log in to that host";
-  return new RuntimeError(
-    "precondition",
-    `${cause.message}. Registry "${reference.registry}" redirects to "${host}". ${remedy}`,
-    { cause },
-  );
+  const reason = `${cause.reason}. Registry "${reference.registry}" redirects to "${host}". ${remedy}`;
+  return new RuntimeError("precondition", { action: cause.action, reason }, { cause });
 }

@@ -83,7 +83,7 @@ export async function withRetries<T>(
     });
   } catch (error) {
     if (!(error instanceof TransientError)) throw error;
-    throw new RuntimeError("unavailable", `Cannot ${options.what}: ${error.message}`, { cause: error });
+    throw new RuntimeError("unavailable", { action: options.what, reason: error.message }, { cause: error });
   }
 }
 

@@ -79,7 +79,7 @@ class Selection {
     if (depth >= MAX_INDEX_DEPTH) {
       throw new RuntimeError(
         "invalid",
-        `Cannot use image "${image}": more than ${MAX_INDEX_DEPTH} nested indexes`,
+        { action: `use image "${image}"`, reason: `more than ${MAX_INDEX_DEPTH} nested indexes` },
       );
     }
     const entries = parseIndex(document.bytes, image);
@@ -131,9 +131,12 @@ class Selection {
       .filter((name) => name !== "unknown/unknown");
     return new RuntimeError(
       "not-found",
-      `Cannot use image "${image}": it has no variant for ${platformName(host)}, only ${
-        offered.join(", ") || "entries without a platform"
-      }`,
+      {
+        action: `use image "${image}"`,
+        reason: `it has no variant for ${platformName(host)}, only ${
+          offered.join(", ") || "entries without a platform"
+        }`,
+      },
       { tag: "other-platform" },
     );
   }
@@ -145,7 +148,10 @@ export function requireSuitable(platform: Platform, context: { image: string; ho
   if (suitability(platform, host) !== undefined) return;
   throw new RuntimeError(
     "not-found",
-    `Cannot use image "${image}": it is for ${platformName(platform)}, this machine is ${platformName(host)}`,
+    {
+      action: `use image "${image}"`,
+      reason: `it is for ${platformName(platform)}, this machine is ${platformName(host)}`,
+    },
     { tag: "other-platform" },
   );
 }

@@ -99,7 +99,10 @@ export class ImageSpace {
       : `it needs ${formatSize(bytes)}, and the node's disk has ${
         formatSize(Math.max(0, usable.bytes))
       } free besides its reserve`;
-    throw new RuntimeError("exhausted", `Cannot ${this.#action}: ${reason}; free space, or enlarge the disk`);
+    throw new RuntimeError("exhausted", {
+      action: this.#action,
+      reason: `${reason}; free space, or enlarge the disk`,
+    });
   }
 
   /** Returns the margin of a disk, and how much images may still use of it, which can be negative. */

@@ -202,7 +202,10 @@ async function withFiles(
       if (applied?.digest !== layer.diffId) {
         throw new RuntimeError(
           "failed",
-          `Cannot unpack layer "${layer.descriptor.digest}": its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
+          {
+            action: `unpack layer "${layer.descriptor.digest}"`,
+            reason: `its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
+          },
         );
       }
     }, { dir, signal });
@@ -265,6 +268,6 @@ async function run(
   command: { program: string; args: readonly string[]; signal?: AbortSignal },
 ): Promise<string> {
   const { code, stdout, stderr } = await runCommand({ ...command, timeoutMs: Infinity });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot use layer "${dir}": ${stderr.trim()}`);
+  if (code !== 0) throw new RuntimeError("failed", { action: `use layer "${dir}"`, reason: stderr.trim() });
   return stdout;
 }

@@ -38,6 +38,7 @@ import { NO_CHOICE_OF_INTERFACE } from "./network_keys.ts";
 import { readDeployLabels, readLabels } from "./labels.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "../service_draft.ts";
 import { shellWords } from "./shell_words.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 const MEBIBYTE = 1_048_576;
 
@@ -172,7 +173,7 @@ export const SECURITY_KEYS: KeyReaders = {
         securityRequest(options.map((item) => parsedBy(item, parseSecurityOpt)), { readTextFile }),
       );
     } catch (error) {
-      throw invalid(value, (error as Error).message.replace(/^--security-opt: /, ""), { cause: error });
+      throw invalid(value, error instanceof UsageError ? error.reason : reasonOf(error), { cause: error });
     }
   },
   ulimits(value, { template }) {

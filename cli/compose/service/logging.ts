@@ -2,6 +2,8 @@ import { MAX_LOG_LIMIT_BYTES, MIN_LOG_PART_BYTES } from "../../../agent/spec/con
 import { logLimits } from "../../parse/container_options.ts";
 import { entriesOf, entryOf, invalid, textOf, type Value } from "../value.ts";
 import type { ServiceDraft } from "../service_draft.ts";
+import { UsageError } from "../../exit.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 const LIMITS = ["max-size", "max-file"];
 
@@ -41,6 +43,6 @@ function limitsOf(value: Value, options: ReadonlyMap<string, Value>): ReturnType
   try {
     return logLimits(given.map(([key, entry]) => [key, textOf(entry)]));
   } catch (error) {
-    throw invalid(value, (error as Error).message.replace(/^--log-opt: /, ""), { cause: error });
+    throw invalid(value, error instanceof UsageError ? error.reason : reasonOf(error), { cause: error });
   }
 }
