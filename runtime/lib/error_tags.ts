@@ -34,6 +34,10 @@ const TAGS = [
   "failed-after-start",
   /** The offsite target cannot be used. The message can name its address. */
   "offsite-target",
+  /** No node, or the policy, accepts a workload. The action names the workload, and the reason says why. */
+  "unplaced",
+  /** A running call has ended because its token or login is no longer valid. */
+  "access-lost",
 ] as const;
 
 export type ErrorTag = typeof TAGS[number];

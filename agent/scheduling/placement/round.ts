@@ -250,7 +250,7 @@ export class Round {
    */
   eligible(): string[] {
     const ids = this.#ranking.eligible();
-    if (ids.length === 0) throw new RuntimeError("exhausted", this.#ranking.error().message);
+    if (ids.length === 0) throw this.#ranking.error();
     return ids;
   }
 
@@ -299,7 +299,7 @@ export class Round {
       }
       if (asked.length === 0) {
         if (this.isAlone && this.#ownRefusal !== undefined) throw this.#ownRefusal;
-        throw new RuntimeError("exhausted", this.#ranking.error().message);
+        throw this.#ranking.error();
       }
       if (this.isAlone && this.#isSure) {
         this.#spread?.choose(asked[0]);
