@@ -1,16 +1,14 @@
+import type { RequestListener } from "node:http";
 import type { AllowedPath } from "./access/allowlist.ts";
-import type { DockerSockets } from "./volumes/docker_sockets.ts";
-import type { RuntimeSelection } from "./catalog/mod.ts";
+import type { FileAccess } from "./contract/file_access.ts";
+import type { OciOptions } from "./contract/oci_options.ts";
+import type { ReplacedMount } from "./contract/replaced_mounts.ts";
+import type { RuntimeSelection, VmInfo } from "./contract/runtimes.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
-import type { FileAccess } from "./container/files/container_root.ts";
-import type { ImageHealthcheck, PullProgress, SignatureRule } from "./image/mod.ts";
-import type { LogOwner } from "./contract/logs.ts";
-import type { LogLimits } from "./io/log_window.ts";
+import type { ImageHealthcheck, PullProgress, SignatureRule } from "./contract/images.ts";
+import type { LogLimits, LogOwner } from "./contract/logs.ts";
 import type { NetworkRules } from "./contract/network_rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./contract/container_options.ts";
-import type { OciOptions } from "./oci/spec.ts";
-import type { VmInfo } from "./vm/selection.ts";
-import type { ReplacedMount } from "./volumes/replaced_sources.ts";
 
 export * from "./contract/container_options.ts";
 
@@ -46,7 +44,8 @@ export interface RemoveOptions {
 export interface ContainerEngine extends AsyncDisposable {
   readonly memory: MemoryGauge;
   readonly files: FileAccess;
-  readonly dockerSockets: Pick<DockerSockets, "serve">;
+  /** The sockets that containers mount in place of Docker's. Requests are held until `serve` is called. */
+  readonly dockerSockets: { serve(handler: SocketHandler): void };
   /**
    * Creates and starts a container: pulls the image if it is missing, then creates snapshot, network,
    * containerd's record and task. A failure rolls back the completed steps.
@@ -592,3 +591,6 @@ export interface GarbageReport {
   snapshots: number;
   logs: number;
 }
+
+/** Returns the function that handles the HTTP requests of the container with this id. */
+export type SocketHandler = (id: string) => RequestListener;

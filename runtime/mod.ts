@@ -2,6 +2,30 @@
  * The container runtime of a node. `openRuntime` combines containerd, images, networks, volumes and streams
  * into one engine. The agent uses the engine through the interface in `engine.ts`, which `container/`
  * implements. Nothing in this directory knows about workloads or other nodes.
+ *
+ * Each directory imports only from those below it. `engine.ts` stands directly above `contract/`.
+ *
+ * - machine/: prepares the machine, and removes what an agent has left on it
+ * - container/: creates, restarts and removes containers, and copies their files
+ * - memory/: the memory of all containers, and out-of-memory kills
+ * - catalog/: the OCI runtimes that a workload can select
+ * - vm/: microVMs
+ * - network/: the host's network and firewall, and the containers' attachments to it
+ * - mirror/: the data path of mirrored volumes
+ * - managed_directories/: moves host directories into volumes, and back
+ * - volumes/: volumes, and everything else that containers mount
+ * - image/: pulls, loads and stores images
+ * - io/: logs, exec and attach
+ * - userns/: user namespaces
+ * - oci/: a container's OCI runtime spec
+ * - containerd/: containerd's client, and the private containerd
+ * - contract/: the types that `engine.ts` shares with its implementation
+ * - access/: the paths, devices and addresses that workloads may access
+ * - trees/: opens files in directory trees that a workload can change
+ * - kernel/: processes, cgroups and disk levels, as the kernel reports them
+ * - http2/: an HTTP/2 connection for calls to containerd and to agents
+ * - deno/: workarounds for Deno
+ * - lib/: helpers for the whole repository
  */
 
 import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
@@ -13,6 +37,7 @@ import { ProbeContainer, RuntimeCheck } from "./container/runtime_check.ts";
 import { ContainerdClient } from "./containerd/client.ts";
 import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
+import type { LogLimits } from "./contract/logs.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { Shares } from "./volumes/shares.ts";
@@ -21,7 +46,6 @@ import { RamFiles } from "./volumes/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { decodeRecord } from "./container/record.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
-import type { LogLimits } from "./io/log_window.ts";
 import { ContainerIo } from "./io/mod.ts";
 import { requireLogWriter } from "./io/output/log_writer.ts";
 import { allDone } from "./lib/async.ts";

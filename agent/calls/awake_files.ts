@@ -1,4 +1,4 @@
-import type { FileAccess } from "../../runtime/container/files/container_root.ts";
+import type { FileAccess } from "../../runtime/contract/file_access.ts";
 import { isVm } from "../spec/vm.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 

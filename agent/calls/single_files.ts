@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { PutFileRequestSchema, SingleFileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
-import type { FileAccess, FilePart, FileUpload } from "../../runtime/container/files/container_root.ts";
+import type { FileAccess, FilePart, FileUpload } from "../../runtime/contract/file_access.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";

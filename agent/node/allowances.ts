@@ -18,8 +18,8 @@ import {
 } from "../../runtime/access/allowlist.ts";
 import { DeployedPaths } from "../../runtime/access/deployed_paths.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isWithin } from "../../runtime/lib/paths.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
 
 export { ALLOWLIST_FILE, isClusterGrant, parseAllowance, projectOf, splitEntry };

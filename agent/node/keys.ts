@@ -1,6 +1,7 @@
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
 import { sleep } from "../../runtime/lib/async.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
+import { prefixOf } from "../../runtime/lib/cidr.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -19,7 +20,6 @@ import {
 import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/members/gossip_keys.ts";
 import { JOIN_TOKEN_VARIABLE, parseJoinToken, TOKEN_WITHOUT_ADDRESS } from "../cluster/members/join_token.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
-import { prefixOf } from "../cluster/subnets/core/address_range.ts";
 import { lastingAddress, OwnAddress } from "../cluster/state/own_address.ts";
 import { isAutomatic } from "./addresses.ts";
 import { readMachineNetwork } from "./machine_network.ts";

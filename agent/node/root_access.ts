@@ -13,6 +13,7 @@ import {
   subjectOf,
 } from "../../runtime/access/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isWithin } from "../../runtime/lib/paths.ts";
 import { ManagedDirectoryConsent } from "../../runtime/managed_directories/consent.ts";
 import { leadsTo, mountsOfManagedDirectory } from "../../runtime/managed_directories/layers.ts";
 import { deleteOldDirectory, findOldDirectories } from "../../runtime/managed_directories/old_directories.ts";
@@ -25,7 +26,6 @@ import {
   type VolumeAtPath,
 } from "../../runtime/managed_directories/store.ts";
 import { type Destination, PlainCopy } from "../../runtime/managed_directories/plain_copy.ts";
-import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";

@@ -1,9 +1,10 @@
 import { isIP, isIPv4 } from "node:net";
 import { posix } from "node:path";
 import type { RuntimeSelection, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { RuntimeSelection as Runtime } from "../../runtime/catalog/mod.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { signalNumber } from "../../runtime/container/signals.ts";
+import type { LogLimits } from "../../runtime/contract/logs.ts";
+import type { RuntimeSelection as Runtime } from "../../runtime/contract/runtimes.ts";
 import type {
   ContainerSpec,
   DeviceRequest,
@@ -12,7 +13,6 @@ import type {
   SecurityOptions,
   Ulimit,
 } from "../../runtime/engine.ts";
-import type { LogLimits } from "../../runtime/io/log_window.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { needsHostUsers, selectCapabilities, userNamespaceNeed } from "../../runtime/oci/capabilities.ts";
 import { isCdiName } from "../../runtime/oci/cdi.ts";

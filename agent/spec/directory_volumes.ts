@@ -11,8 +11,9 @@ import {
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderVolume, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { isWithin } from "../../runtime/lib/paths.ts";
 import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
-import { isSystemPath, isWithin } from "../../runtime/volumes/names.ts";
+import { isSystemPath } from "../../runtime/volumes/names.ts";
 
 /**
  * Maximum number of managed or excluded directories of an application. A deployment with more is rejected.

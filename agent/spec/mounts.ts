@@ -1,12 +1,12 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount, ContainerSpec } from "../../runtime/engine.ts";
+import { isWithin } from "../../runtime/lib/paths.ts";
 import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { isOfSlot } from "../../runtime/volumes/generated_names.ts";
 import {
   isPublicPath,
   isSystemPath,
   isVolumeName,
-  isWithin,
   MAX_MOUNTS,
   targetProblem,
   VOLUME_NAME_RULE,

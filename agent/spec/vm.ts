@@ -1,5 +1,6 @@
+import { VM_PROVIDERS } from "../../runtime/contract/runtimes.ts";
 import type { ContainerSpec } from "../../runtime/engine.ts";
-import { checkVmNeeds, parseVmSelection, VM_PROVIDERS, VM_RUNTIME } from "../../runtime/vm/selection.ts";
+import { checkVmNeeds, parseVmSelection, VM_RUNTIME } from "../../runtime/vm/selection.ts";
 import { isKernelPath } from "../../runtime/volumes/names.ts";
 import { invalid } from "./invalid.ts";
 

@@ -6,8 +6,9 @@ import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VM_PROVIDERS } from "../../runtime/contract/runtimes.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import { VM_PROVIDERS, VM_RUNTIME } from "../../runtime/vm/selection.ts";
+import { VM_RUNTIME } from "../../runtime/vm/selection.ts";
 import { UsageError } from "../exit.ts";
 import { logLimits, parseSecurityOpt, parseUlimit } from "../parse/container_options.ts";
 import {

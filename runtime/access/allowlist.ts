@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import { ignoreMissing, writeAtomically } from "../lib/files.ts";
+import { isWithin } from "../lib/paths.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
-import { isWithin } from "../volumes/names.ts";
 import { fileIdOf, type WritablePath, WriteHistory } from "./write_history.ts";
 
 /** The host privileges that a container can request, in addition to host paths and devices. */

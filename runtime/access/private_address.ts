@@ -68,31 +68,17 @@ export function isPrivateAddress(address: string): boolean {
   return address.includes(":") ? isPrivateIpv6(address) : isPrivateIpv4(address);
 }
 
-/** Reports whether `address` is an IP address in a network, which is given as an address or in CIDR notation. */
-export function isInNetwork(address: string, network: string): boolean {
-  const { isIP } = nodeModule("node:net");
-  const version = isIP(address);
-  const [family, bits] = version === 4 ? ["ipv4", 32] as const : ["ipv6", 128] as const;
-  const [first, prefix = `${bits}`] = network.split("/");
-  if (version === 0 || isIP(first) !== version || !/^\d+$/.test(prefix) || Number(prefix) > bits) {
-    return false;
-  }
-  return subnets(family, [`${first}/${prefix}`]).check(address, family);
-}
-
 /**
  * Returns a function that tests whether an address is in one of these networks. It loads `node:net` only on
  * first use, because most of the proxy's workers never call it.
  */
 function matcher(family: "ipv4" | "ipv6", texts: readonly string[]): (address: string) => boolean {
   let list: BlockList | undefined;
-  return (address) => (list ??= subnets(family, texts)).check(address, family);
-}
-
-function subnets(family: "ipv4" | "ipv6", texts: readonly string[]): BlockList {
-  const list = new (nodeModule("node:net").BlockList)();
-  for (const [address, bits] of texts.map((text) => text.split("/"))) {
-    list.addSubnet(address, Number(bits), family);
-  }
-  return list;
+  return (address) => {
+    if (list === undefined) {
+      list = new (nodeModule("node:net").BlockList)();
+      for (const text of texts) list.addSubnet(text.split("/")[0], Number(text.split("/")[1]), family);
+    }
+    return list.check(address, family);
+  };
 }

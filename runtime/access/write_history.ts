@@ -1,5 +1,5 @@
 import { ignoreMissing, writeAtomically } from "../lib/files.ts";
-import { isWithin } from "../volumes/names.ts";
+import { isWithin } from "../lib/paths.ts";
 
 /** A file or directory of this machine. */
 export interface IdentifiedPath {

@@ -9,6 +9,7 @@ import { create } from "@bufbuild/protobuf";
 import { OptionsSchema as RuncOptionsSchema } from "../../proto/gen/containerd/runc/v1/options_pb.ts";
 import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/runtimeoptions/v1/options_pb.ts";
 import { anyMessage } from "../containerd/any.ts";
+import type { RuntimeSelection } from "../contract/runtimes.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
@@ -22,7 +23,6 @@ import {
   planGvisor,
   planRuntime,
   type Requirement,
-  type RuntimeSelection,
   type ShimOptions,
   shimProgram,
 } from "./plans.ts";
@@ -32,7 +32,6 @@ import { kvmProblem, type ResolvedVm, type VmHost } from "../vm/host.ts";
 import { parseVmSelection, VM_RUNTIME } from "../vm/selection.ts";
 
 export { CRUN_RUNTIME, DEFAULT_RUNTIME } from "./plans.ts";
-export type { RuntimeSelection } from "./plans.ts";
 
 /** An OCI runtime that this machine can use, with its name and options for containerd. */
 export interface ResolvedRuntime {

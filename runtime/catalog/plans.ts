@@ -1,6 +1,7 @@
+import { type RuntimeSelection, VM_PROVIDERS } from "../contract/runtimes.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
-import { VM_PROVIDERS, VM_RUNTIME } from "../vm/selection.ts";
+import { VM_RUNTIME } from "../vm/selection.ts";
 
 /** A requirement of a runtime. */
 export type Requirement =
@@ -196,11 +197,4 @@ export function planGvisor(selection: RuntimeSelection, host: GvisorHost): Gviso
     );
   }
   return { via: host.hasShim ? "own-shim" : "runc-shim", platform: chosen, network };
-}
-
-/** A containerd runtime by name, with its options; see `RuntimeSelection` in cluster.proto. */
-export interface RuntimeSelection {
-  /** "runc", "crun", "runsc", "vm", or any containerd runtime name. */
-  name: string;
-  options: Readonly<Record<string, string>>;
 }

@@ -2,6 +2,7 @@ import { statfs } from "node:fs/promises";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
+import { cgroupHierarchies } from "../kernel/cgroups.ts";
 import {
   type DiskAmount,
   diskLevelOf,
@@ -9,6 +10,7 @@ import {
   type DiskUsage,
   sumOf,
 } from "../kernel/disk_level.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import { allDone } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
@@ -16,7 +18,6 @@ import { mountsOf } from "../volumes/container_mounts.ts";
 import { imageUsage, treeUsage } from "../volumes/file_tools.ts";
 import { VOLUMES_DIR } from "../volumes/mod.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
-import { cgroupHierarchies, readIfThere } from "./orphaned_processes.ts";
 import { decodeJson, type EngineRecord } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 

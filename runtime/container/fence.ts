@@ -1,12 +1,12 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
-import { readIfThere } from "./orphaned_processes.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
 /**

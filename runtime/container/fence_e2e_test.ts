@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { TestDisk } from "../../tests/support/disk.ts";
 import { until } from "../../tests/support/until.ts";
+import { removeCgroup } from "../kernel/cgroups.ts";
 import { type Deadline, wasFenced, WatchdogFence } from "./fence.ts";
-import { removeCgroup } from "./orphaned_processes.ts";
 
 Deno.test("the watchdog kills the processes of a container at its deadline, and no others", async () => {
   await using stack = new AsyncDisposableStack();

@@ -2,7 +2,7 @@
 
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/plans.ts";
 import type { ContainerEngine, ContainerInfo } from "../engine.ts";
-import { readIfThere } from "./orphaned_processes.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import { pidsIn } from "./runtime_processes.ts";
 
 /** The kernel's tables of sockets in /proc/PID/net. */

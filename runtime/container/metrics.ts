@@ -1,4 +1,3 @@
-import { existsSync } from "node:fs";
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { type Any, timestampMs } from "@bufbuild/protobuf/wkt";
 import * as v1 from "../../proto/gen/containerd/cgroups/v1/metrics_pb.ts";
@@ -8,11 +7,10 @@ import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
+import { CgroupMetrics, type CgroupUsage } from "./cgroup_metrics.ts";
 import { type EngineContext, findTask } from "./context.ts";
 import { processAgeMs } from "../kernel/processes.ts";
-import { sumOf, valueOf } from "./usage.ts";
 
 /** Maximum number of containers whose last metrics are kept; beyond it, the oldest metrics are evicted. */
 export const MAX_LAST_METRICS = 4_096;
@@ -27,9 +25,6 @@ export const METRICS_TIMEOUT_MS = 5_000;
  * their own sandbox.
  */
 const CGROUP_RUNTIMES: readonly string[] = [DEFAULT_RUNTIME, CRUN_RUNTIME, VM_RUNTIME];
-
-/** Microseconds per clock tick, the unit of `cpuacct.stat`; fixed by the kernel's interface. */
-const TICK_US = 10_000;
 
 /**
  * Reads the resource usage of tasks from their cgroups or from containerd, and keeps the last values of tasks
@@ -141,69 +136,6 @@ export class TaskMetrics {
     this.#last.set(id, metrics);
     if (this.#last.size > MAX_LAST_METRICS) this.#last.delete(this.#last.keys().next().value!);
   }
-}
-
-/** Resource usage of a container, as its cgroup reports it. */
-export type CgroupUsage = Omit<ContainerMetrics, "atMs" | "pid" | "exitCode" | "isLast" | "ageMs">;
-
-/**
- * Reads a container's resource usage from the same kernel counters as the shim of runc and crun. This takes a
- * tenth of the time of a call to containerd.
- */
-export class CgroupMetrics {
-  readonly #root: string;
-  readonly #namespace: string;
-  readonly #isUnified: boolean;
-
-  constructor({ namespace, root = CGROUP_ROOT }: { namespace: string; root?: string }) {
-    this.#root = root;
-    this.#namespace = namespace;
-    this.#isUnified = existsSync(`${root}/cgroup.controllers`);
-  }
-
-  /** Returns the metrics of a container. Throws an error if its cgroup has been removed or lacks a controller. */
-  read(id: string): CgroupUsage {
-    const path = `${this.#namespace}/${id}`;
-    return this.#isUnified ? unifiedUsage(`${this.#root}/${path}`) : legacyUsage(this.#root, path);
-  }
-}
-
-function legacyUsage(root: string, path: string): CgroupUsage {
-  const read = (controller: string, file: string) =>
-    Deno.readTextFileSync(`${root}/${controller}/${path}/${controller}.${file}`);
-  const cpu = read("cpuacct", "stat");
-  const disk = read("blkio", "throttle.io_service_bytes");
-  return {
-    cgroupVersion: 1,
-    cpuUs: Math.floor(Number(read("cpuacct", "usage")) / 1000),
-    cpuUserUs: valueOf(cpu, "user") * TICK_US,
-    cpuKernelUs: valueOf(cpu, "system") * TICK_US,
-    memoryBytes: Number(read("memory", "usage_in_bytes")),
-    memoryPeakBytes: Number(read("memory", "max_usage_in_bytes")) || undefined,
-    ioReadBytes: sumOf(disk, /^\d+:\d+ Read (\d+)$/gm),
-    ioWriteBytes: sumOf(disk, /^\d+:\d+ Write (\d+)$/gm),
-    pids: Number(read("pids", "current")),
-    oomKills: valueOf(read("memory", "oom_control"), "oom_kill"),
-  };
-}
-
-function unifiedUsage(path: string): CgroupUsage {
-  const read = (file: string) => Deno.readTextFileSync(`${path}/${file}`);
-  const readOptional = (file: string) => existsSync(`${path}/${file}`) ? read(file) : "";
-  const cpu = read("cpu.stat");
-  const disk = readOptional("io.stat"); // The file is missing if the cgroup's io controller is disabled.
-  return {
-    cgroupVersion: 2,
-    cpuUs: valueOf(cpu, "usage_usec"),
-    cpuUserUs: valueOf(cpu, "user_usec"),
-    cpuKernelUs: valueOf(cpu, "system_usec"),
-    memoryBytes: Number(read("memory.current")),
-    memoryPeakBytes: Number(readOptional("memory.peak")) || undefined, // memory.peak needs Linux 5.19
-    ioReadBytes: sumOf(disk, /\brbytes=(\d+)/g),
-    ioWriteBytes: sumOf(disk, /\bwbytes=(\d+)/g),
-    pids: Number(read("pids.current")),
-    oomKills: valueOf(read("memory.events"), "oom_kill"),
-  };
 }
 
 /** Parses containerd's metrics; undefined for an unknown type. Throws an error for malformed data. */

@@ -9,7 +9,8 @@ import { fake } from "../../tests/support/fake.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
-import { CgroupMetrics, MAX_LAST_METRICS, parseUsage, TaskMetrics } from "./metrics.ts";
+import { CgroupMetrics } from "./cgroup_metrics.ts";
+import { MAX_LAST_METRICS, parseUsage, TaskMetrics } from "./metrics.ts";
 import { parseAgeMs } from "../kernel/processes.ts";
 
 Deno.test("metrics of cgroups v1 are parsed", () => {
@@ -229,7 +230,7 @@ Deno.test("metrics are read from the legacy cgroup hierarchies", async () => {
     "memory/ns/a/memory.usage_in_bytes": "5000\n",
     "memory/ns/a/memory.max_usage_in_bytes": "9000\n",
     "memory/ns/a/memory.oom_control": "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n",
-    "blkio/ns/a/blkio.throttle.io_service_bytes": disk,
+    "blkio/ns/a/blkio.throttle.io_service_bytes_recursive": disk,
     "pids/ns/a/pids.current": "7\n",
   });
   assert.deepEqual(metrics, {

@@ -5,8 +5,9 @@
  */
 
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import type { RuntimeSelection } from "../catalog/mod.ts";
 import { taskEvents } from "../containerd/events.ts";
+import type { ReplacedMount } from "../contract/replaced_mounts.ts";
+import type { RuntimeSelection } from "../contract/runtimes.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../kernel/disk_level.ts";
 import type {
   AttachOptions,
@@ -30,6 +31,7 @@ import type {
   RestartOptions,
 } from "../engine.ts";
 import { LOG_OWNER_LABEL } from "../contract/logs.ts";
+import { OpenFileCache } from "../kernel/open_file_cache.ts";
 import { ContainerFiles } from "./files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -41,7 +43,6 @@ import { MemoryCgroup } from "../memory/cgroup.ts";
 import { NodeMemory } from "../memory/mod.ts";
 import { type ReportedEvent, withOomKills } from "../memory/oom_events.ts";
 import { OomKills } from "../memory/oom_kills.ts";
-import type { ReplacedMount } from "../volumes/replaced_sources.ts";
 import {
   type EngineContext,
   findContainer,
@@ -75,7 +76,7 @@ import { changeSources, replacedMounts } from "./mount_sources.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
 import { runTrial } from "./trial.ts";
-import { measureContainers, OpenFileCache } from "./usage.ts";
+import { measureContainers } from "./usage.ts";
 
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;

@@ -6,14 +6,15 @@
 import { posix } from "node:path";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { ReplacedMount } from "../contract/replaced_mounts.ts";
 import type { ContainerMount } from "../engine.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import { sharedPath } from "../vm/specs.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { parseMountTable, readMountTable } from "../volumes/mount_table.ts";
 import { isKernelPath } from "../volumes/names.ts";
-import { findReplacedMounts, type ReplacedMount, type RequestedMount } from "../volumes/replaced_sources.ts";
+import { findReplacedMounts, type RequestedMount } from "../volumes/replaced_sources.ts";
 import { type EngineContext, findTask } from "./context.ts";
-import { readIfThere } from "./orphaned_processes.ts";
 import { isProcessOf, processAgeMs } from "../kernel/processes.ts";
 import { decodeJson, type EngineRecord, hostPathsOf, recordLabels, updateLabels } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";

@@ -1,17 +1,14 @@
 import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { cgroupHierarchies, removeCgroup } from "../kernel/cgroups.ts";
+import { hasEnded, readIfThere } from "../kernel/kernel_files.ts";
 import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
-import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
+import { BACKUP_CGROUP } from "../lib/mounts.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
-
-/** Timeout for killed processes to leave their cgroup, in milliseconds. */
-const CGROUP_TIMEOUT_MS = 5_000;
-
-const CGROUP_INTERVAL_MS = 10;
 
 /** Timeout for containerd's clean-up after a dead shim, in milliseconds. When it expires, the clean-up process is killed. */
 const CLEAN_UP_TIMEOUT_MS = 10_000;
@@ -170,86 +167,6 @@ async function removeEmptyCgroup(path: string): Promise<void> {
   }
 }
 
-/**
- * Kills all processes in a cgroup and its descendants, and removes these cgroups. Idempotent. Throws Deno's
- * errors.
- */
-export async function removeCgroup(path: string): Promise<void> {
-  const endMs = performance.now() + CGROUP_TIMEOUT_MS;
-  for (;;) {
-    const groups = await cgroupTree(path);
-    if (groups.length === 0) return;
-    let failure: unknown;
-    for (const group of groups) {
-      for (const pid of (await readIfThere(`${group}/cgroup.procs`)).split("\n")) {
-        if (pid !== "") signalProcess(Number(pid), "SIGKILL");
-      }
-      try {
-        await Deno.remove(group);
-      } catch (error) {
-        // A cgroup cannot be removed (EBUSY) until its processes have exited.
-        if (!(error instanceof Deno.errors.NotFound)) failure = error;
-      }
-    }
-    if (failure !== undefined && performance.now() > endMs) throw failure;
-    await sleep(CGROUP_INTERVAL_MS);
-  }
-}
-
-/** Returns a cgroup and its descendants, children before their parents; none if it does not exist. */
-export async function cgroupTree(path: string): Promise<string[]> {
-  const groups: string[] = [];
-  for (const name of await directories(path)) groups.push(...await cgroupTree(`${path}/${name}`));
-  return await isDirectory(path) ? [...groups, path] : groups;
-}
-
-/**
- * Returns the directories that can contain the cgroups of a containerd namespace. With cgroup v2, this is only `root`. With cgroup
- * v1, it is `root` and the mount point of each controller below it.
- */
-export async function cgroupHierarchies(root = CGROUP_ROOT): Promise<string[]> {
-  if (await readIfThere(`${root}/cgroup.controllers`) !== "") return [root];
-  return [root, ...(await directories(root)).map((name) => `${root}/${name}`)];
-}
-
 async function processes(): Promise<number[]> {
   return (await directories("/proc")).filter((name) => /^\d+$/.test(name)).map(Number);
-}
-
-/**
- * Reads a file in `/proc` or `/sys/fs/cgroup`. Returns an empty string if the process or cgroup no longer
- * exists.
- */
-export async function readIfThere(path: string): Promise<string> {
-  try {
-    return await Deno.readTextFile(path);
-  } catch (error) {
-    if (!hasEnded(error)) throw error;
-    return "";
-  }
-}
-
-/**
- * Reads a file of kernel counters below /proc or /sys/fs/cgroup. Returns "" if the process or cgroup no
- * longer exists. Unlike {@linkcode readIfThere}, it is synchronous, which is faster because the kernel has
- * the data in memory.
- */
-export function readCounters(path: string): string {
-  try {
-    return Deno.readTextFileSync(path);
-  } catch (error) {
-    if (!hasEnded(error)) throw error;
-    return "";
-  }
-}
-
-/**
- * Returns whether a read in `/proc` or `/sys/fs/cgroup` failed because the process (ENOENT, ESRCH) or cgroup
- * (ENOENT, ENODEV) no longer exists. Also true for the process list of a threaded cgroup (EOPNOTSUPP), whose
- * processes are listed by the parent cgroup. Any other error, such as too many open files, says nothing about
- * the process.
- */
-function hasEnded(error: unknown): boolean {
-  return error instanceof Deno.errors.NotFound ||
-    (error instanceof Error && /os error (3|19|95)\b/.test(error.message));
 }

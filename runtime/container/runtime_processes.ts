@@ -1,8 +1,9 @@
 import type { ContainerdSupervisor } from "../containerd/mod.ts";
 import type { ContainerEngine } from "../engine.ts";
+import { cgroupHierarchies, cgroupTree } from "../kernel/cgroups.ts";
+import { readCounters } from "../kernel/kernel_files.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories } from "../lib/files.ts";
-import { cgroupHierarchies, cgroupTree, readCounters } from "./orphaned_processes.ts";
 
 /**
  * Inspects and kills the processes of containerd and its containers. Only `ping` needs containerd to respond,

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
+import { cgroupHierarchies } from "../kernel/cgroups.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { leftoverBundle } from "./task.ts";
-import { cgroupHierarchies, parseShim } from "./orphaned_processes.ts";
+import { parseShim } from "./orphaned_processes.ts";
 import {
   decodeLabels,
   decodeRecord,

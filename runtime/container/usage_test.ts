@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { measureContainers, OpenFileCache } from "./usage.ts";
+import { OpenFileCache } from "../kernel/open_file_cache.ts";
+import { measureContainers } from "./usage.ts";
 
 Deno.test("the unified cgroup hierarchy is measured, without containers that have ended", async () => {
   const root = await Deno.makeTempDir({ prefix: "hc-usage-" });

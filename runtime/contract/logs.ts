@@ -48,3 +48,17 @@ export function applicationOf({ name }: Pick<LogOwner, "name">): string | undefi
   const slash = name.indexOf("/");
   return slash < 0 ? undefined : name.slice(0, slash);
 }
+
+/** Size limits of a container's log. */
+export interface LogLimits {
+  /**
+   * Equivalent of the maximum file size in conventional log rotation, in bytes. The log is trimmed when it reaches `maxBytes *
+   * (maxFiles + 1)`.
+   */
+  maxBytes: number;
+  /**
+   * Equivalent of the number of rotated files in conventional log rotation. Trimming keeps the last `maxBytes * maxFiles` bytes, or
+   * `maxBytes / 2` if `maxFiles` is 0.
+   */
+  maxFiles: number;
+}

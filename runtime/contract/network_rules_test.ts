@@ -1,46 +1,6 @@
 import assert from "node:assert/strict";
 import { containerChains, parseChains, withoutChains } from "../network/ruleset.ts";
-import {
-  formatCidr,
-  formatPorts,
-  intersectCidr,
-  intersectPorts,
-  mergePorts,
-  parseCidr,
-} from "./network_rules.ts";
-
-Deno.test("networks are parsed, formatted and intersected", () => {
-  const read = (text: string) => {
-    const cidr = parseCidr(text);
-    assert.ok(!("reason" in cidr), text);
-    return cidr;
-  };
-  for (const text of ["0.0.0.0/0", "10.0.0.0/8", "255.255.255.255/32", "128.0.0.0/1"]) {
-    assert.equal(formatCidr(read(text)), text);
-  }
-  const cut = (a: string, b: string) => {
-    const both = intersectCidr(read(a), read(b));
-    return both && formatCidr(both);
-  };
-  assert.equal(cut("0.0.0.0/0", "10.1.0.0/16"), "10.1.0.0/16");
-  assert.equal(cut("10.1.0.0/16", "10.0.0.0/8"), "10.1.0.0/16");
-  assert.equal(cut("10.1.0.0/16", "10.2.0.0/16"), undefined);
-  assert.equal(cut("200.0.0.0/8", "200.1.2.3"), "200.1.2.3/32");
-});
-
-Deno.test("invalid networks are rejected with the reason", () => {
-  const rows: [string, RegExp][] = [
-    ["10.0.0.1/8", /did you mean 10\.0\.0\.0\/8\?/],
-    ["10.0.0.256", /over 255/],
-    ["10.0.0.0/33", /over \/32/],
-    ["::/0", /not an IPv4 network/],
-    ["1.2.3", /not an IPv4 network/],
-  ];
-  for (const [text, reason] of rows) {
-    const cidr = parseCidr(text);
-    assert.match("reason" in cidr ? cidr.reason : "", reason);
-  }
-});
+import { formatPorts, intersectPorts, mergePorts } from "./network_rules.ts";
 
 Deno.test("port ranges are merged and intersected", () => {
   assert.deepEqual(mergePorts([{ from: 5, to: 9 }, { from: 1, to: 2 }, { from: 3, to: 6 }]), [{

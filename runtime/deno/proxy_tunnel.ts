@@ -7,10 +7,10 @@
 import { Buffer } from "node:buffer";
 import net, { isIP } from "node:net";
 import { unescape } from "node:querystring";
+import { isInNetwork } from "../lib/cidr.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { bareHost } from "../lib/hosts.ts";
 import { proxySettingsOf } from "../lib/proxy_settings.ts";
-import { isInNetwork } from "../access/private_address.ts";
 import { opened } from "./tls_connect.ts";
 
 /** Maximum size of the header of a proxy's response, in bytes. */

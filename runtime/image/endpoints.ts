@@ -1,8 +1,9 @@
 import { lookup } from "node:dns/promises";
+import { isInNetwork } from "../lib/cidr.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isLoopback } from "../lib/hosts.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
-import { isInNetwork, isPrivateAddress } from "../access/private_address.ts";
+import { isPrivateAddress } from "../access/private_address.ts";
 import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
 /** A registry or one of its mirrors, as an endpoint of the `/v2/` API. */

@@ -5,9 +5,8 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { basePathOf, createdMsOf, LogFile, timesPathOf } from "./log_file.ts";
-import { formatLogOwner, type LogOwner, parseLogOwner } from "../contract/logs.ts";
+import { formatLogOwner, type LogLimits, type LogOwner, parseLogOwner } from "../contract/logs.ts";
 import { logBudget, MAX_ENDED_LOGS, planRetention, type RetentionLimits } from "./log_retention.ts";
-import type { LogLimits } from "./log_window.ts";
 
 /**
  * File name of a removed container's log: `ID@REMOVED_MS@OWNER.log`. The metadata is in the name, so that one

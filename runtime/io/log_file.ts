@@ -1,17 +1,11 @@
+import type { LogLimits } from "../contract/logs.ts";
 import { AbortScope } from "../lib/async.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { FileChanges } from "./file_changes.ts";
 import { errorFromIo } from "./io_error.ts";
-import {
-  capacityOf,
-  decodeBase,
-  encodeBase,
-  type LogLimits,
-  MAX_UNCUT_LINE_BYTES,
-  trimTarget,
-} from "./log_window.ts";
+import { capacityOf, decodeBase, encodeBase, MAX_UNCUT_LINE_BYTES, trimTarget } from "./log_window.ts";
 
 const SCAN_BLOCK_BYTES = 64 << 10;
 const NEWLINE = 10;

@@ -1,15 +1,9 @@
 import assert from "node:assert/strict";
+import type { LogLimits } from "../contract/logs.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { FileLogStorage, LogFile, type LogStorage } from "./log_file.ts";
 import { READ_BUFFER_BYTES, readLog } from "./log_reader.ts";
-import {
-  capacityOf,
-  decodeBase,
-  encodeBase,
-  type LogLimits,
-  MAX_UNCUT_LINE_BYTES,
-  trimTarget,
-} from "./log_window.ts";
+import { capacityOf, decodeBase, encodeBase, MAX_UNCUT_LINE_BYTES, trimTarget } from "./log_window.ts";
 
 const LIMITS: LogLimits = { maxBytes: 64 << 10, maxFiles: 2 };
 

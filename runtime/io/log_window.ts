@@ -9,19 +9,7 @@
  * from the start see zeros first.
  */
 
-/** Size limits of a container's log. */
-export interface LogLimits {
-  /**
-   * Equivalent of the maximum file size in conventional log rotation, in bytes. The log is trimmed when it reaches `maxBytes *
-   * (maxFiles + 1)`.
-   */
-  maxBytes: number;
-  /**
-   * Equivalent of the number of rotated files in conventional log rotation. Trimming keeps the last `maxBytes * maxFiles` bytes, or
-   * `maxBytes / 2` if `maxFiles` is 0.
-   */
-  maxFiles: number;
-}
+import type { LogLimits } from "../contract/logs.ts";
 
 /** Length up to which trimming never splits a line, in bytes. A longer line may lose its start. */
 export const MAX_UNCUT_LINE_BYTES = 1 << 20;

@@ -1,4 +1,4 @@
-import type { LogLimits } from "./log_window.ts";
+import type { LogLimits } from "../contract/logs.ts";
 
 /** Configuration of a container's streams for containerd's method `Tasks.Create`. */
 export interface TaskStdio {

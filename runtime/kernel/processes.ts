@@ -1,4 +1,5 @@
-import { cgroupHierarchies, readIfThere } from "../container/orphaned_processes.ts";
+import { cgroupHierarchies } from "./cgroups.ts";
+import { readIfThere } from "./kernel_files.ts";
 
 /** Clock ticks per second in /proc; fixed by the kernel's interface. */
 const TICKS_PER_SECOND = 100;

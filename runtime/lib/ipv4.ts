@@ -29,8 +29,3 @@ export function ipv4Text(address: number): string {
 export function networkSize(prefix: number): number {
   return 2 ** (32 - prefix);
 }
-
-/** Returns the first address of the network with `prefix` bits that contains `address`. */
-export function networkBase(address: number, prefix: number): number {
-  return address - address % networkSize(prefix);
-}

@@ -5,8 +5,9 @@
  * @module
  */
 import { existsSync } from "node:fs";
-import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "../container/orphaned_processes.ts";
 import { shimCgroup } from "../containerd/shim_cgroup.ts";
+import { cgroupHierarchies, cgroupTree, removeCgroup } from "../kernel/cgroups.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { silentLog } from "../lib/log.ts";

@@ -1,7 +1,8 @@
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing } from "../lib/files.ts";
+import { isWithin } from "../lib/paths.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
-import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
+import { isSystemPath, isVolumeName } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
 import { locationOf, type ManagedDirectoryStore, type VolumeAtPath } from "./store.ts";
 import { isOnNetwork } from "./systemd.ts";

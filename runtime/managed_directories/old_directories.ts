@@ -7,11 +7,12 @@
  */
 import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
+import { isWithin } from "../lib/paths.ts";
 import { openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import { mountsAt, readMountTable } from "../volumes/mount_table.ts";
-import { isNameWithTime, isWithin, OLD_DIRECTORIES } from "../volumes/names.ts";
+import { isNameWithTime, OLD_DIRECTORIES } from "../volumes/names.ts";
 import type { ManagedDirectoryStore } from "./store.ts";
 import { ManagedMounts } from "./mod.ts";
 import { programsIn } from "./programs.ts";

@@ -5,13 +5,13 @@ import { constants } from "node:fs";
 import { readdir } from "node:fs/promises";
 import { posix } from "node:path";
 import { cString, libc } from "../deno/c_library.ts";
+import { isWithin } from "../lib/paths.ts";
 import { type ForeignFile, PathError } from "../trees/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { eachRecord, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { whileProgressing } from "../lib/progress.ts";
 import { type HostMount, isHidden, mountsAt, parseMountTable } from "../volumes/mount_table.ts";
-import { isWithin } from "../volumes/names.ts";
 import { liveMountsIn } from "./layers.ts";
 
 /**

@@ -8,8 +8,8 @@ import { sleep } from "../lib/async.ts";
 import { runCommand, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
+import { isWithin } from "../lib/paths.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
-import { isWithin } from "../volumes/names.ts";
 import { blockManagedDirectories } from "./transitions.ts";
 import { locationOf, ManagedDirectoryStore } from "./store.ts";
 

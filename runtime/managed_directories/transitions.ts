@@ -1,10 +1,11 @@
 import { existsSync } from "node:fs";
 import { basename, dirname } from "node:path";
+import { isWithin } from "../lib/paths.ts";
 import { openRoot, openWithoutLinks } from "../trees/foreign_trees.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { exists, ignoreMissing, syncDirectory } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
-import { isWithin, nameWithTime } from "../volumes/names.ts";
+import { nameWithTime } from "../volumes/names.ts";
 import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
 import { isEmpty, ManagedMounts, refusal } from "./mod.ts";
 import { locationOf, type ManagedDirectory, type PostponedEnd, type Remains } from "./store.ts";

@@ -1,6 +1,5 @@
 import { existsSync } from "node:fs";
-import { readCounters } from "../container/orphaned_processes.ts";
-import { valueOf } from "../container/usage.ts";
+import { readCounters, valueOf } from "../kernel/kernel_files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** The memory usage of a cgroup and its descendants, in bytes. */

@@ -12,8 +12,8 @@
  */
 
 import { existsSync } from "node:fs";
-import { sumOf } from "../container/usage.ts";
 import type { MemoryGauge } from "../engine.ts";
+import { sumOf } from "../kernel/kernel_files.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import { removeCgroup } from "../container/orphaned_processes.ts";
+import { removeCgroup } from "../kernel/cgroups.ts";
 import { runCommand } from "../lib/command.ts";
 import { silentLog } from "../lib/log.ts";
 import type { Command } from "../volumes/sandbox.ts";

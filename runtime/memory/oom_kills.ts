@@ -1,6 +1,6 @@
 import { statSync } from "node:fs";
-import { valueOf } from "../container/usage.ts";
 import type { OomCause } from "../engine.ts";
+import { valueOf } from "../kernel/kernel_files.ts";
 import type { MemoryCgroup } from "./cgroup.ts";
 
 /**

@@ -1,6 +1,5 @@
 import { readdirSync } from "node:fs";
-import { readCounters } from "../container/orphaned_processes.ts";
-import { sumOf } from "../container/usage.ts";
+import { readCounters, sumOf } from "../kernel/kernel_files.ts";
 
 /**
  * Returns the anonymous memory, in bytes, of the processes that the kernel can kill instead of a container: builds, shells, Docker's

@@ -1,8 +1,8 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, existsSync, openSync, readSync, writeSync } from "node:fs";
 import { readdir } from "node:fs/promises";
-import { readCounters, readIfThere } from "../container/orphaned_processes.ts";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { readCounters, readIfThere } from "../kernel/kernel_files.ts";
 import { sleep } from "../lib/async.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";

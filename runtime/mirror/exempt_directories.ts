@@ -12,11 +12,11 @@
 import { open, readdir } from "node:fs/promises";
 import { posix } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
+import { isWithin, overlap } from "../lib/paths.ts";
 import { type ForeignFile, OPENAT2, openRoot } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isPartOfMount } from "../managed_directories/programs.ts";
-import { isWithin, overlap } from "../volumes/names.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
 import { run } from "./context.ts";
 import { JOURNAL_DATA_FLAG } from "./superblock.ts";

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
-import { readCounters, readIfThere } from "../container/orphaned_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../kernel/disk_level.ts";
+import { readCounters, readIfThere } from "../kernel/kernel_files.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { touchAndSync } from "../trees/perl_calls.ts";
 import { sleep, untilAborted } from "../lib/async.ts";

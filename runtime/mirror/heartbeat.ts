@@ -1,4 +1,4 @@
-import { readIfThere } from "../container/orphaned_processes.ts";
+import { readIfThere } from "../kernel/kernel_files.ts";
 import type { CopyContext } from "./context.ts";
 import { HEARTBEAT_MS } from "./contract.ts";
 import { bootId, Daemon } from "./daemon.ts";

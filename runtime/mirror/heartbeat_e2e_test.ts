@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import { WatchdogFence } from "../container/fence.ts";
-import { removeCgroup } from "../container/orphaned_processes.ts";
+import { removeCgroup } from "../kernel/cgroups.ts";
 import { run } from "./context.ts";
 import { MAX_HEARTBEAT_GAP_MS, MIN_COPY_BYTES } from "./contract.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";

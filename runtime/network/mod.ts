@@ -361,14 +361,6 @@ export class ContainerNetworks implements Network {
     return this.setHostAccess({ clusterNetworks: setElements(networks) });
   }
 
-  /**
-   * Sends the containers' DNS queries to this build's name server. Call it once that server listens. Until then, a node that is
-   * being upgraded from release 0.4.0 leaves the queries to the old proxy, so that names keep resolving.
-   */
-  redirectQueries(): Promise<void> {
-    return this.#tableLock.run(async () => this.#isolation.redirectQueries(await this.#records.links()));
-  }
-
   /** Returns the separate nft table for one purpose, such as "private". `name` is a word in lower case. */
   table(name: string): Table {
     if (!this.#tables.has(name)) {

@@ -1,5 +1,6 @@
+import { networkOf, prefixOf } from "../lib/cidr.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { ipv4Number, ipv4Text, networkBase, networkSize } from "../lib/ipv4.ts";
+import { ipv4Number, ipv4Text, networkSize } from "../lib/ipv4.ts";
 
 /**
  * Maximum prefix length of the containers' subnet. It leaves 13 addresses for containers, besides the network, gateway and
@@ -49,7 +50,7 @@ export function nftNetworks(subnet: Subnet, convert = (cidr: string) => cidr): s
  * address of each network are unusable.
  */
 export function addressCount(cidrs: readonly string[]): number {
-  return cidrs.reduce((sum, cidr) => sum + networkSize(Number(cidr.split("/")[1])) - 3, 0);
+  return cidrs.reduce((sum, cidr) => sum + networkSize(prefixOf(cidr)) - 3, 0);
 }
 
 /**
@@ -73,12 +74,12 @@ export function parseSubnet(text: string): Subnet {
   if (prefix < MIN_SUBNET_PREFIX || prefix > MAX_SUBNET_PREFIX) {
     refuse(`its prefix is not between /${MIN_SUBNET_PREFIX} and /${MAX_SUBNET_PREFIX}`);
   }
-  const network = networkBase(address, prefix);
-  if (network !== address) refuse(`it has host bits; did you mean ${ipv4Text(network)}/${prefix}?`);
+  const cidr = networkOf(text);
+  if (cidr !== `${ipv4Text(address)}/${prefix}`) refuse(`it has host bits; did you mean ${cidr}?`);
   if (a === 0 || a === 127 || a >= 224 || (a === 169 && b === 254)) {
     refuse("it is a reserved address range");
   }
-  return { cidr: `${ipv4Text(network)}/${prefix}`, gateway: ipv4Text(network + 1) };
+  return { cidr, gateway: ipv4Text(address + 1) };
 }
 
 /** Validates the network of the virtual addresses, and returns it in canonical form. Throws `invalid`. */

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { OciOptions } from "../contract/oci_options.ts";
 import { CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import { cgroupMode, requireMemoryCgroup, unifiedSwapAccounting } from "./cgroup.ts";
 import { hostsFile } from "./host_files.ts";
@@ -7,7 +8,6 @@ import {
   buildSpec,
   MAX_ARGUMENT_BYTES,
   MIN_MEMORY_BYTES,
-  type OciOptions,
   openFilesLimit,
   renewedResources,
   type RuntimeSpec,

@@ -1,9 +1,9 @@
 import { isIP, isIPv4 } from "node:net";
 import { HOST_GATEWAY, type NetworkMode } from "../engine.ts";
+import { contains } from "../lib/cidr.ts";
 import { readIfExists } from "../lib/files.ts";
-import { ipv4Number, networkBase } from "../lib/ipv4.ts";
 import { isPrivateAddress } from "../access/private_address.ts";
-import { includesPort, type NetworkRules, parseCidr } from "../contract/network_rules.ts";
+import { includesPort, type NetworkRules } from "../contract/network_rules.ts";
 
 /** Maximum number of characters that are read from the host's resolv.conf. */
 const MAX_LENGTH = 64 << 10;
@@ -129,11 +129,10 @@ function containerServers(
 
 /** Reports whether a container's rules let it send DNS queries to an IPv4 address. */
 function allowsQueries(rules: NetworkRules | undefined, server: string): boolean {
-  return rules?.egress?.some(({ cidr, protocol, ports }) => {
-    const network = parseCidr(cidr);
-    return "base" in network && networkBase(ipv4Number(server), network.prefix) === network.base &&
-      (protocol === "any" || protocol === "udp" && (ports === undefined || includesPort(ports, DNS_PORT)));
-  }) ?? true;
+  return rules?.egress?.some(({ cidr, protocol, ports }) =>
+    contains(cidr, server) &&
+    (protocol === "any" || protocol === "udp" && (ports === undefined || includesPort(ports, DNS_PORT)))
+  ) ?? true;
 }
 
 /**

@@ -1,4 +1,6 @@
 import { hostPathsOf } from "../container/record.ts";
+import type { FileAccess, FilePart, FileUpload } from "../contract/file_access.ts";
+import type { Accelerator } from "../contract/runtimes.ts";
 import {
   type AttachOptions,
   type ContainerEngine,
@@ -19,7 +21,6 @@ import {
   type RemoveOptions,
   type RestartOptions,
 } from "../engine.ts";
-import type { FileAccess, FilePart, FileUpload } from "../container/files/container_root.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { LOG_OWNER_LABEL, parseLogOwner } from "../contract/logs.ts";
@@ -27,13 +28,7 @@ import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import {
-  type Accelerator,
-  chooseAccelerator,
-  parseVmSelection,
-  VM_RUNTIME,
-  vmError,
-} from "../vm/selection.ts";
+import { chooseAccelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
 import { MemoryMeasures } from "./memory_measures.ts";
 
 export interface MemoryEngineOptions {

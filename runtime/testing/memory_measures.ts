@@ -1,3 +1,4 @@
+import type { ReplacedMount } from "../contract/replaced_mounts.ts";
 import {
   type DiskAmount,
   type DiskLevel,
@@ -6,7 +7,6 @@ import {
   sumOf,
 } from "../kernel/disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
-import type { ReplacedMount } from "../volumes/replaced_sources.ts";
 import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */

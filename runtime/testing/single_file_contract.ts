@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
 import { until } from "../../tests/support/until.ts";
-import { type FileAccess, MAX_FILE_BYTES } from "../container/files/container_root.ts";
+import { type FileAccess, MAX_FILE_BYTES } from "../contract/file_access.ts";
 
 /** A running BusyBox container, and the file access that is tested against it. */
 export interface FilesUnderTest {

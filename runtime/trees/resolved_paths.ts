@@ -5,8 +5,8 @@
  */
 
 import { dirname, join } from "node:path";
+import { isWithin } from "../lib/paths.ts";
 import { concatBytes } from "../lib/streams.ts";
-import { isWithin } from "../volumes/names.ts";
 import { type ForeignFile, openWithoutLinks, PathError } from "./foreign_trees.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */

@@ -1,7 +1,7 @@
+import type { Accelerator, VmProvider } from "../contract/runtimes.ts";
 import { ipv6Of } from "../network/ipv6/addresses.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
-import type { Accelerator, VmProvider } from "./selection.ts";
 import { isAtLeast, type VmmVersion } from "./version.ts";
 
 /**

@@ -1,19 +1,12 @@
 import { existsSync, readdirSync, realpathSync } from "node:fs";
 import { resolve } from "node:path";
+import { type Accelerator, VM_PROVIDERS, type VmProvider } from "../contract/runtimes.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { findProgram } from "../lib/programs.ts";
 import { type BootFiles, ensureBootFiles } from "./boot_files.ts";
 import { DRIVERS, KVM, TUN } from "./drivers.ts";
-import {
-  type Accelerator,
-  chooseAccelerator,
-  VM_PROVIDERS,
-  vmError,
-  type VmProvider,
-  type VmSelection,
-  type VmSettings,
-} from "./selection.ts";
+import { chooseAccelerator, vmError, type VmSelection, type VmSettings } from "./selection.ts";
 import { checkedVersion, type VmmVersion } from "./version.ts";
 
 /** Debian's packages of the programs that every virtual machine needs, by program. */

@@ -1,15 +1,8 @@
+import { type Accelerator, VM_PROVIDERS, type VmProvider } from "../contract/runtimes.ts";
 import { RuntimeError } from "../lib/errors.ts";
 
 /** Name of the runtime that gives a container a virtual machine of its own. */
 export const VM_RUNTIME = "vm";
-
-/** Names of the supported virtual machine monitors (VMMs). The first is the default. */
-export const VM_PROVIDERS = ["qemu", "cloud-hypervisor", "firecracker"] as const;
-
-export type VmProvider = typeof VM_PROVIDERS[number];
-
-/** What executes a guest's instructions. Emulation is no security boundary. */
-export type Accelerator = "kvm" | "emulation";
 
 /** The options of the runtime {@linkcode VM_RUNTIME}. */
 export interface VmSelection {
@@ -21,14 +14,6 @@ export interface VmSelection {
    * `accelerator=kvm`.
    */
   needsKvm?: boolean;
-}
-
-/** The virtual machine in which a container was last started. */
-export interface VmInfo {
-  provider: VmProvider;
-  accelerator: Accelerator;
-  /** Release of the guest's kernel, as in `uname -r`. */
-  kernel: string;
 }
 
 /** A node's settings for virtual machines. */

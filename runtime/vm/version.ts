@@ -1,5 +1,6 @@
+import type { VmProvider } from "../contract/runtimes.ts";
 import { outputOf } from "./programs.ts";
-import { vmError, type VmProvider } from "./selection.ts";
+import { vmError } from "./selection.ts";
 
 /** The release of a virtual machine monitor (VMM). */
 export interface VmmVersion {

@@ -7,7 +7,7 @@
 
 import { posix } from "node:path";
 import { runCommand } from "../lib/command.ts";
-import { isWithin } from "./names.ts";
+import { isWithin } from "../lib/paths.ts";
 
 export interface Database {
   name: string;

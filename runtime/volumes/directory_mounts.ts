@@ -1,12 +1,13 @@
 import { posix } from "node:path";
 import { type AllowedPath, type Allowlist, notAllowed, pathEntry } from "../access/allowlist.ts";
+import { isWithin } from "../lib/paths.ts";
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { propagationOf } from "../userns/id_mapped_mounts.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
-import { isWithin, volumePart } from "./names.ts";
+import { volumePart } from "./names.ts";
 import {
   allowedDirectory,
   honorsSetuid,

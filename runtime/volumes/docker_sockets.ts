@@ -2,6 +2,7 @@ import http from "node:http";
 import type { Socket } from "node:net";
 import { once } from "node:events";
 import { keepAccepting } from "../deno/keep_accepting.ts";
+import type { SocketHandler } from "../engine.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { directories, ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
@@ -20,9 +21,6 @@ export const MAX_PIPELINED = 4;
 export const MAX_HEADER_BYTES = 16 << 10;
 /** Time within which a client must send a whole request, in milliseconds. */
 const REQUEST_TIMEOUT_MS = 10_000;
-
-/** Returns the function that handles the HTTP requests of the container with this id. */
-export type SocketHandler = (id: string) => http.RequestListener;
 
 /**
  * The Unix sockets that containers mount in place of Docker's socket. Each container has a separate socket,

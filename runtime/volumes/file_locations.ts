@@ -6,8 +6,8 @@
 
 import { posix } from "node:path";
 import { directories } from "../lib/files.ts";
+import { isWithin } from "../lib/paths.ts";
 import { type HostMount, mountsAt, parseMountTable } from "./mount_table.ts";
-import { isWithin } from "./names.ts";
 
 /**
  * The location of a file or directory: the device of its file system, and the path from the root of that file

@@ -5,8 +5,9 @@
 
 import { posix } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
+import { isWithin } from "../lib/paths.ts";
 import { type HostMount, type ManagedMount } from "./mount_table.ts";
-import { isWithin, volumePart } from "./names.ts";
+import { volumePart } from "./names.ts";
 
 /**
  * Returns the error for a container that mounts a managed directory whose files are currently not on this

@@ -1,5 +1,6 @@
 import { posix } from "node:path";
-import { isSystemPath, isWithin } from "./names.ts";
+import { isWithin } from "../lib/paths.ts";
+import { isSystemPath } from "./names.ts";
 
 const MOUNT_TABLE = "/proc/self/mountinfo";
 /** Prefix of the file system type of a managed directory's placeholder. */

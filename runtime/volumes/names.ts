@@ -1,4 +1,5 @@
 import { posix } from "node:path";
+import { isWithin } from "../lib/paths.ts";
 
 /** Valid names of volumes, as in Docker but with a maximum length. */
 const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
@@ -134,16 +135,6 @@ export const PUBLIC_PATHS = [
   "/dev/random",
   "/dev/urandom",
 ];
-
-/** Returns whether a normalized path is equal to a directory or inside it. */
-export function isWithin(path: string, directory: string): boolean {
-  return `${path}/`.startsWith(posix.join(directory, "/"));
-}
-
-/** Returns whether one of two paths is the other, or contains it. */
-export function overlap(first: string, second: string): boolean {
-  return isWithin(first, second) || isWithin(second, first);
-}
 
 /** Reports whether a path is within {@linkcode PUBLIC_PATHS}. */
 export function isPublicPath(path: string): boolean {

@@ -5,7 +5,8 @@ import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../access
 import type { BindMount } from "../contract/container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
-import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
+import { isWithin } from "../lib/paths.ts";
+import { isKernelPath, isPublicPath, isSystemPath, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
 import {
   honorsSetuidOrDevices,
   isFailingMount,

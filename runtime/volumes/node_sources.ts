@@ -1,8 +1,9 @@
+import { isWithin } from "../lib/paths.ts";
 import { type ForeignFile, openWithoutLinks } from "../trees/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
-import { DISK_ENTRIES, isWithin } from "./names.ts";
+import { DISK_ENTRIES } from "./names.ts";
 import { follow } from "./node_paths.ts";
 import { mountsAt } from "./mount_table.ts";
 import type { FormerCtimes } from "./rsync.ts";

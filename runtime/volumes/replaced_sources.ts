@@ -5,11 +5,12 @@
  */
 
 import { posix } from "node:path";
+import type { OldSource, ReplacedMount } from "../contract/replaced_mounts.ts";
+import { isWithin } from "../lib/paths.ts";
 import { openRoot } from "../trees/foreign_trees.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { type HostMount, isHidden, managedMounts } from "./mount_table.ts";
-import { isWithin } from "./names.ts";
 
 /** Suffix that the kernel appends to the root of a mount whose file was deleted. */
 const DELETED = "//deleted";
@@ -27,23 +28,6 @@ export interface RequestedMount {
   isReadOnly: boolean;
   /** Whether the mounted file or directory is inside a volume. */
   isInVolume: boolean;
-}
-
-/**
- * What happened to a bind mount's source on the host while the container kept using it, such as a deletion or
- * rename. See the protobuf message `ReplacedMount`.
- */
-export interface OldSource {
-  cause: "deleted" | "renamed" | "hidden" | "unmounted";
-  location: string;
-}
-
-/**
- * A mount of a running container whose source path now leads to different files; see the protobuf message
- * `ReplacedMount`.
- */
-export interface ReplacedMount extends OldSource, Pick<RequestedMount, "source" | "target" | "isReadOnly"> {
-  hasFiles: boolean;
 }
 
 /** The mount tables of the host and of a container's task. */

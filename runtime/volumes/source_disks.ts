@@ -1,6 +1,6 @@
 import { readIfExists, writeAtomically } from "../lib/files.ts";
+import { isWithin } from "../lib/paths.ts";
 import { type HostMount, managedMounts, mountsAt, readMountTable } from "./mount_table.ts";
-import { isWithin } from "./names.ts";
 
 /**
  * Maps host paths to the mount point of the file system that has their files. An entry also applies to the

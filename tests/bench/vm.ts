@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { CgroupMetrics } from "../../runtime/container/metrics.ts";
+import { CgroupMetrics } from "../../runtime/container/cgroup_metrics.ts";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { LiveAgent } from "../e2e/support/live_agent.ts";
 import { vmFlags } from "../support/guest_kernel.ts";

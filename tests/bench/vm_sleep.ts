@@ -1,5 +1,5 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { CgroupMetrics } from "../../runtime/container/metrics.ts";
+import { CgroupMetrics } from "../../runtime/container/cgroup_metrics.ts";
 import type { LiveAgent } from "../e2e/support/live_agent.ts";
 import { findOn } from "../e2e/support/live_cluster.ts";
 import { laterQemuDir, vmFlags } from "../support/guest_kernel.ts";

@@ -1,5 +1,5 @@
 import { normalize } from "node:path";
-import { isWithin } from "../../runtime/volumes/names.ts";
+import { isWithin } from "../../runtime/lib/paths.ts";
 import type { Service, Step } from "./scenario.ts";
 
 /** A fact with its two values; `absent` if one side does not have it. */

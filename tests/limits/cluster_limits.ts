@@ -24,12 +24,12 @@ import { MAX_ROTATIONS } from "../../agent/trust/beacon/identity.ts";
 import { MAX_STOPPED_LOG_BYTES } from "../../agent/trust/proof/log.ts";
 import { MAX_NAMES_PER_DAY } from "../../agent/trust/usage/ledger.ts";
 import { MAX_USAGE_BYTES } from "../../agent/trust/usage/store.ts";
+import { MAX_FILE_BYTES } from "../../runtime/contract/file_access.ts";
 import {
   MAX_HEADER_BYTES,
   MAX_PIPELINED,
   MAX_SOCKET_CONNECTIONS,
 } from "../../runtime/volumes/docker_sockets.ts";
-import { MAX_FILE_BYTES } from "../../runtime/container/files/container_root.ts";
 import { MAX_DETACHED_EXECS, MAX_EXECS } from "../../runtime/io/execs.ts";
 import { MAX_ENDED_LOG_BYTES, MAX_ENDED_LOGS } from "../../runtime/io/log_retention.ts";
 import type { TestNode } from "../cluster/nodes.ts";

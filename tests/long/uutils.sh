@@ -4,7 +4,8 @@ set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
 cd "$root"
 paths=(
-  runtime/files/
+  runtime/trees/
+  runtime/container/files/
   runtime/mirror/
   runtime/managed_directories/
   runtime/volumes/

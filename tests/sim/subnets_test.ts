@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { overlaps } from "../../agent/cluster/subnets/core/address_range.ts";
 import { type Claim, Claims } from "../../agent/cluster/subnets/core/claims.ts";
 import { DEFAULT_POOL } from "../../agent/cluster/subnets/core/ranges.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
+import { overlaps } from "../../runtime/lib/cidr.ts";
 
 const NODES = 4_000;
 const ENROLMENTS_PER_SECOND = 20;

@@ -1,6 +1,6 @@
 /** HTTP `GET` and `PUT` of a single file inside a workload. The HTTP body is the file's raw content. */
 
-import { MAX_FILE_BYTES } from "../../../runtime/container/files/container_root.ts";
+import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";

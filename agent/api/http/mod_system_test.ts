@@ -4,7 +4,7 @@ import net from "node:net";
 import { create, fromJson, toJson } from "@bufbuild/protobuf";
 import { Ajv2020 } from "ajv/dist/2020.js";
 import { NodesStateResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { MAX_FILE_BYTES } from "../../../runtime/container/files/container_root.ts";
+import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import { fake } from "../../../tests/support/fake.ts";

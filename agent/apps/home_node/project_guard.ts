@@ -6,8 +6,8 @@ import {
   type Service,
   ServiceMountSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
 import { namedNode } from "../../spec/directories.ts";
 import { hiddenPaths } from "../../spec/home/hidden_paths.ts";

@@ -20,8 +20,9 @@ import {
   type ManagedDirectory,
   ManagedDirectorySchema,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import { isNamedAfter, isWithin, ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
+import { isNamedAfter, ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";

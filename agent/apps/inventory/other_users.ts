@@ -5,13 +5,8 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { InventoryVolume, ManagedDirectory } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import {
-  isNamedAfter,
-  isSystemPath,
-  isWithin,
-  ownerByName,
-  setAsideFrom,
-} from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
+import { isNamedAfter, isSystemPath, ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../cluster/secrets/requested_secrets.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { dataPaths, namedNode, overlaps } from "../../spec/directories.ts";

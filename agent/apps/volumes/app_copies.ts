@@ -1,9 +1,10 @@
 import { create } from "@bufbuild/protobuf";
 import { ConvertVolumesRequestSchema } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { overlap } from "../../../runtime/lib/paths.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { isOfManagedDirectory, slotId } from "../../../runtime/volumes/generated_names.ts";
-import { overlap, ownerByName } from "../../../runtime/volumes/names.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { writtenPaths } from "../../spec/home/written_paths.ts";

@@ -7,6 +7,7 @@
 
 import { isIPv4 } from "node:net";
 import { Mutex } from "async-mutex";
+import { overlaps, prefixOf } from "../../../runtime/lib/cidr.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -14,7 +15,6 @@ import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime
 import type { AgentConfig } from "../../config.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { type AddressSupply, addressSupply } from "./core/address_supply.ts";
-import { overlaps, prefixOf } from "./core/address_range.ts";
 import { type Claim, describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
 import { type Clash, findClashes } from "./core/clashes.ts";
 import { DEFAULT_POOL } from "./core/ranges.ts";

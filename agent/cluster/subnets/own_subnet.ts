@@ -1,9 +1,9 @@
 import { systemRandom } from "../../../gossip/mod.ts";
+import { prefixOf } from "../../../runtime/lib/cidr.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
-import { prefixOf } from "./core/address_range.ts";
 import {
   checkPool,
   type Claim,

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { isIPv4 } from "node:net";
+import { overlaps } from "../../../runtime/lib/cidr.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
-import { overlaps } from "../../cluster/subnets/core/address_range.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
 import { NameResolver } from "../../proxy/names/name_resolver.ts";
 import type { Workload } from "../../workloads/workload.ts";

@@ -2,7 +2,8 @@
 
 import { posix } from "node:path";
 import type { ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isWithin, ownerByName } from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { checkMountRole } from "../../apps/validation/token_mounts.ts";

@@ -3,8 +3,8 @@
 import { posix } from "node:path";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { anonymousName } from "../../../runtime/volumes/generated_names.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
 import { nearest } from "../../spec/directory_volumes.ts";
 
 /** Maximum length of a path in a request, as in Linux. */

@@ -11,7 +11,7 @@ import {
   subjectOf,
 } from "../../../runtime/access/allowlist.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";

@@ -17,7 +17,7 @@ import {
 import { DeclaredPaths } from "../../../runtime/access/declared_paths.ts";
 import { DeployedPaths } from "../../../runtime/access/deployed_paths.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { allowedDirectory, follow } from "../../../runtime/volumes/node_paths.ts";
 import { hostPathOf } from "../../spec/home/project_home.ts";
 

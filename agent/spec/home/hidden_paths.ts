@@ -6,7 +6,7 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { hostPathOf } from "./project_home.ts";
 
 /**

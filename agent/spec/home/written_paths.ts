@@ -6,8 +6,8 @@
  */
 import { posix } from "node:path";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { overlap } from "../../../runtime/lib/paths.ts";
 import { isSurelyDatabase } from "../../../runtime/volumes/databases.ts";
-import { overlap } from "../../../runtime/volumes/names.ts";
 
 /** The paths in a volume to which services can write, each with a leading slash. */
 export interface WrittenPaths {

@@ -2,6 +2,7 @@ import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
 import { mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
 import type { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
@@ -19,7 +20,6 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { workingDirectoryPath } from "../../../runtime/lib/processes.ts";
 import { WriteBlocks } from "../../../runtime/managed_directories/write_block.ts";
 import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
 
 export interface ReconcilerOptions {
   nodeId: string;

@@ -2,10 +2,11 @@ import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { readWriteBlocks } from "../../../runtime/volumes/mount_table.ts";
-import { isPublicPath, isSystemPath, isWithin } from "../../../runtime/volumes/names.ts";
+import { isPublicPath, isSystemPath } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 
 interface DiskOptions {

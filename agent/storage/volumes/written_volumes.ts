@@ -1,5 +1,5 @@
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { isWithin } from "../../../runtime/volumes/names.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { boundPaths } from "./directory_sharers.ts";

@@ -1,14 +1,12 @@
 import { createHash, createPublicKey } from "node:crypto";
 import canonicalize from "canonicalize";
 import {
-  canonicalIpv6Cidr,
   type EgressRule,
-  formatCidr,
   mergePorts,
   type NetworkRules,
-  parseCidr,
   type PortRange,
 } from "../../../runtime/contract/network_rules.ts";
+import { canonicalCidr } from "./networks.ts";
 import {
   DEFAULT_SCORING,
   defined,
@@ -227,9 +225,8 @@ function convertEgress(
  * and returns an empty list.
  */
 function convertCidr(text: string, pointer: string, report: Report): string[] {
-  const parsed = text.includes(":") ? canonicalIpv6Cidr(text) : parseCidr(text);
+  const parsed = canonicalCidr(text);
   if (typeof parsed === "string") return [parsed];
-  if (!("reason" in parsed)) return [formatCidr(parsed)];
   report(pointer, parsed.reason);
   return [];
 }

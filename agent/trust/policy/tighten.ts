@@ -2,14 +2,11 @@ import { createHash } from "node:crypto";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   type EgressRule,
-  formatCidr,
-  intersectCidr,
-  intersectIpv6Cidr,
   intersectPorts,
   MAX_NETWORK_RULES,
   type NetworkRules,
-  parseCidr,
 } from "../../../runtime/contract/network_rules.ts";
+import { intersectCidr } from "./networks.ts";
 import { defined, type NodeRules, type Permissions, type Policy } from "./policy.ts";
 
 /**
@@ -169,7 +166,7 @@ function intersectEgress(a: readonly EgressRule[], b: readonly EgressRule[]): Eg
 }
 
 function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
-  const cidr = a.cidr.includes(":") ? intersectIpv6Cidr(a.cidr, b.cidr) : intersectIpv4Cidr(a.cidr, b.cidr);
+  const cidr = intersectCidr(a.cidr, b.cidr);
   if (cidr === undefined) return undefined;
   if (a.protocol !== b.protocol && a.protocol !== "any" && b.protocol !== "any") return undefined;
   const protocol = a.protocol === "any" ? b.protocol : a.protocol;
@@ -178,13 +175,6 @@ function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
     : intersectPorts(a.ports, b.ports);
   if (ports?.length === 0) return undefined;
   return { cidr, protocol, ...(ports !== undefined && { ports }) };
-}
-
-function intersectIpv4Cidr(a: string, b: string): string | undefined {
-  const [network, other] = [a, b].map(parseCidr);
-  if ("reason" in network || "reason" in other) return undefined;
-  const both = intersectCidr(network, other);
-  return both && formatCidr(both);
 }
 
 function least(a: number | undefined, b: number | undefined): number | undefined {

@@ -4,7 +4,7 @@
  */
 
 import { existsSync } from "node:fs";
-import { readIfThere } from "../orphaned_processes.ts";
+import { readIfThere } from "../../kernel/kernel_files.ts";
 import { runCommand } from "../../lib/command.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { CGROUP_ROOT } from "../../lib/mounts.ts";

@@ -1,10 +1,11 @@
 /**
- * Files in containers: copies from and to containers ({@linkcode ContainerFiles}),
- * and files that exist only in memory, such as secrets (`ram_files.ts`).
- * `foreign_trees.ts` and `held_paths.ts` open paths safely although a container can change them.
+ * Copies files from and to containers ({@linkcode ContainerFiles}). `runtime/trees/` opens the paths safely,
+ * although a container can change them.
  */
 
 import { posix } from "node:path";
+import type { FileAccess, FilePart, FileUpload } from "../../contract/file_access.ts";
+import { isWithin } from "../../lib/paths.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "../context.ts";
 import { decodeJson, decodeRecord, type EngineRecord } from "../record.ts";
 import { findSnapshot } from "../snapshot.ts";
@@ -17,7 +18,7 @@ import { AbortScope } from "../../lib/async.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../../volumes/container_mounts.ts";
 import { openStoppedRoot } from "./stopped_root.ts";
-import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./container_root.ts";
+import type { ContainerRoot } from "./container_root.ts";
 import { PathError } from "../../trees/foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { requireResponse } from "../../trees/held_paths.ts";
@@ -25,7 +26,6 @@ import { openHostRoot } from "./host_root.ts";
 import { checkFilePath, getFile, putFile } from "./single_file.ts";
 import { applicationByLabels } from "../../volumes/application_label.ts";
 import { imageUsage } from "../../volumes/file_tools.ts";
-import { isWithin } from "../../volumes/names.ts";
 import { findSilentShare } from "../../volumes/shares.ts";
 
 /** Maximum length of a path, as in the kernel. */

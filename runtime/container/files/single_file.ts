@@ -7,9 +7,10 @@ import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
+import { type FilePart, type FileUpload, MAX_FILE_BYTES } from "../../contract/file_access.ts";
 import { AbortScope, untilAborted } from "../../lib/async.ts";
 import { isDiskFull, RuntimeError } from "../../lib/errors.ts";
-import { type ContainerRoot, type FilePart, type FileUpload, MAX_FILE_BYTES } from "./container_root.ts";
+import type { ContainerRoot } from "./container_root.ts";
 
 /** Maximum number of symbolic links that a read follows at the end of a path. */
 const MAX_LINKS = 8;

@@ -1,5 +1,5 @@
 import { type FileHandle, open } from "node:fs/promises";
-import { readIfThere } from "../../container/orphaned_processes.ts";
+import { readIfThere } from "../../kernel/kernel_files.ts";
 import { allDone } from "../../lib/async.ts";
 import { syncFile } from "../../lib/files.ts";
 import type { CopyContext } from "../context.ts";

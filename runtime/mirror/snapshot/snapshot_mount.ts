@@ -1,6 +1,6 @@
 import { basename } from "node:path";
+import { readCounters } from "../../kernel/kernel_files.ts";
 import { openRoot } from "../../trees/foreign_trees.ts";
-import { readCounters } from "../../container/orphaned_processes.ts";
 import { TOUCH_ACCESS_TIME } from "../../trees/perl_calls.ts";
 import { reasonOf } from "../../lib/errors.ts";
 import { ignoreMissing } from "../../lib/files.ts";

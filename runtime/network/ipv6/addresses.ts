@@ -56,13 +56,6 @@ export function ipv4Of(address: string): string {
   return address.startsWith(PREFIX) ? parseAddress(address)!.subarray(12).join(".") : address;
 }
 
-/** Returns the network of an IPv6 address with a prefix length, in canonical form. */
-export function ipv6Network(address: string, prefix: number): string {
-  const bytes = parseAddress(address)!;
-  const base = bytes.map((byte, index) => byte & 0xff00 >> Math.max(0, Math.min(8, prefix - 8 * index)));
-  return `${formatAddress(base)}/${prefix}`;
-}
-
 function embed(prefix: string, ipv4: string): string {
   const [address, length] = ipv4.split("/");
   const embedded = formatAddress(parseAddress(prefix + address)!);

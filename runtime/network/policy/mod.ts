@@ -4,12 +4,12 @@
  */
 
 import { Mutex } from "async-mutex";
+import { contains } from "../../lib/cidr.ts";
 import type { RunCommand } from "../../lib/command.ts";
 import { ipv6Of } from "../ipv6/addresses.ts";
 import type { WriteSysctl } from "../routing.ts";
 import { rawBypassChains } from "./raw_chains.ts";
 import {
-  contains,
   hasForeignRules,
   type ListedRule,
   ownRules,

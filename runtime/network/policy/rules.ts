@@ -9,8 +9,7 @@
  *   for a source address is duplicated for that mark.
  */
 
-import { ipv4Number, ipv4Text, networkBase } from "../../lib/ipv4.ts";
-import { ipv6Network } from "../ipv6/addresses.ts";
+import { contains, networkOf, prefixOf } from "../../lib/cidr.ts";
 import { type Chain, PUBLISHED_BIT } from "../tables.ts";
 import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 
@@ -203,12 +202,6 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
   }];
 }
 
-/** Reports whether the network `outer` contains the network or address `inner`. */
-export function contains(outer: string, inner: string): boolean {
-  return prefixOf(inner) >= prefixOf(outer) &&
-    widen(inner, prefixOf(outer)) === widen(outer, prefixOf(outer));
-}
-
 /**
  * Returns policy routing rules for a few wider networks that together cover the other nodes' subnets. The
  * rules ignore routes that are less specific than a subnet, so other addresses in these wider networks are
@@ -216,7 +209,7 @@ export function contains(outer: string, inner: string): boolean {
  */
 function peerRules(subnets: readonly string[]): ListedRule[] {
   for (let prefix = 32;; prefix--) {
-    const groups = Map.groupBy(subnets, (cidr) => widen(cidr, Math.min(prefix, prefixOf(cidr))));
+    const groups = Map.groupBy(subnets, (cidr) => networkOf(cidr, Math.min(prefix, prefixOf(cidr))));
     if (groups.size > MAX_PEER_RULES) continue;
     return Array.from(groups, ([network, members]) => ({
       ...toMain(network),
@@ -263,16 +256,7 @@ function copySourceRules(foreign: readonly ListedRule[]): { uplinks: Uplink[]; c
 }
 
 function cidrOf(address: string | undefined, prefix = prefixOf(address ?? "")): string {
-  return widen(address === "0" || address === undefined ? "0.0.0.0" : address, prefix);
-}
-
-function widen(cidr: string, prefix: number): string {
-  if (cidr.includes(":")) return ipv6Network(cidr.split("/")[0], prefix);
-  return `${ipv4Text(networkBase(ipv4Number(cidr.split("/")[0]), prefix))}/${prefix}`;
-}
-
-function prefixOf(cidr: string): number {
-  return Number(cidr.split("/")[1] ?? (cidr.includes(":") ? 128 : 32));
+  return networkOf(address === "0" || address === undefined ? "0.0.0.0" : address, prefix);
 }
 
 function hex(value: number): string {

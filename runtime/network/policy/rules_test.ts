@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { contains, type ListedRule, MAX_PEER_RULES, MAX_UPLINKS, planRules } from "./rules.ts";
+import { contains } from "../../lib/cidr.ts";
+import { type ListedRule, MAX_PEER_RULES, MAX_UPLINKS, planRules } from "./rules.ts";
 
 const own = ["192.168.127.0/24"];
 const rule = (priority: number, fields: Partial<ListedRule> = {}) => ({

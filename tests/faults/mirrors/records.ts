@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { readCounters } from "../../../runtime/container/orphaned_processes.ts";
+import { readCounters } from "../../../runtime/kernel/kernel_files.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
 

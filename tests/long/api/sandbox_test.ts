@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MAX_OUTPUT_BYTES } from "../../../agent/calls/exec_sync.ts";
-import { MAX_FILE_BYTES } from "../../../runtime/container/files/container_root.ts";
+import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
 import { serve } from "../../../runtime/network/testing.ts";
 import { commandsOf } from "../../support/documents.ts";
 import { BOOT_TIMEOUT_MS, vmFlags } from "../../support/guest_kernel.ts";

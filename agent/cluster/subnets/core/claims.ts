@@ -1,8 +1,9 @@
 import type { Random } from "../../../../gossip/mod.ts";
+import { overlaps, prefixOf } from "../../../../runtime/lib/cidr.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
-import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./address_range.ts";
+import { type AddressRange, cidrAt, rangeOf } from "./address_range.ts";
 import { type MachineRoutes, POOLS } from "./ranges.ts";
 
 /**

@@ -1,4 +1,4 @@
-import { overlaps } from "./address_range.ts";
+import { overlaps } from "../../../../runtime/lib/cidr.ts";
 import { type Claims, describeOverlap, virtualNetworkOf } from "./claims.ts";
 
 /** Maximum number of address conflicts that a node reports. Further conflicts are omitted. */

@@ -1,5 +1,6 @@
+import { overlaps, prefixOf } from "../../../../runtime/lib/cidr.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
-import { cidrAt, overlaps, prefixOf, rangeOf } from "./address_range.ts";
+import { cidrAt, rangeOf } from "./address_range.ts";
 
 /** Subnet of a cluster's first node, unless the machine already has a route to this network. */
 export const DEFAULT_SUBNET = "192.168.127.0/24";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
-import { overlaps } from "./address_range.ts";
+import { overlaps } from "../../../../runtime/lib/cidr.ts";
 import { Claims, type SubnetNeeds } from "./claims.ts";
 import { findClashes, MAX_CLASHES } from "./clashes.ts";
 import { chooseRanges, DEFAULT_POOL, type MachineRoutes, type Ranges } from "./ranges.ts";

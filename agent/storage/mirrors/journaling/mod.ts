@@ -8,9 +8,9 @@
 import { posix } from "node:path";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { isWithin, overlap } from "../../../../runtime/lib/paths.ts";
 import type { DataMode, DataOptions, Primary } from "../../../../runtime/mirror/contract.ts";
 import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
-import { isWithin, overlap } from "../../../../runtime/volumes/names.ts";
 import { type WrittenPaths, writtenPaths } from "../../../spec/home/written_paths.ts";
 import type { MirrorContext } from "../context.ts";
 import { dataModeFor, suffices } from "../core/data_mode.ts";

@@ -11,7 +11,7 @@ const SUBSTITUTES: Record<string, string> = {
   "node:crypto": "node_crypto.ts",
   "node:fs": "node_fs.ts",
   "node:fs/promises": "node_fs_promises.ts",
-  "../../runtime/files/foreign_trees.ts": "foreign_trees.ts",
+  "../../runtime/trees/foreign_trees.ts": "foreign_trees.ts",
   "./foreign_trees.ts": "foreign_trees.ts",
 };
 
