@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { compileRegExp, RegExpError } from "./regexp.ts";
+import { assertEnds } from "../tests/support/deadline.ts";
 
 const CASES: [expr: string, text: string, matches: boolean][] = [
   ["", "", true],
@@ -41,5 +42,6 @@ Deno.test("expressions with large programs are refused before they are compiled"
 });
 
 Deno.test("matching does not backtrack", () => {
-  assert.equal(compileRegExp("^(a+)+$").test("a".repeat(500) + "b"), false);
+  const matches = () => compileRegExp("^(a+)+$").test("a".repeat(500) + "b");
+  assert.equal(assertEnds(matches, "the match"), false);
 });

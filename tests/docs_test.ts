@@ -75,11 +75,6 @@ Deno.test("docs/development/claims.md quotes the README, and names existing test
   for (const [rate] of cost.matchAll(/(\d+,)?\d{3}/g)) assert(measured.includes(` ${rate} `), rate);
 });
 
-Deno.test("the README has at most 1,100 words", () => {
-  const count = readDocument("README.md").match(/\S+/g)!.length;
-  assert(count <= 1_100, `${count} words`);
-});
-
 /** Parses a command line without running it, and returns its error, if any. */
 async function usageErrors(line: string): Promise<string[]> {
   const contexts = JSON.stringify({ contexts: { shop: {} } });

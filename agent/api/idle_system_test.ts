@@ -6,6 +6,7 @@ import http2 from "../../runtime/deno/http2.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { type ApiListenerOptions, IDLE_TIMEOUT_MS, listenApi } from "./listener.ts";
+import { assertSettles } from "../../tests/support/deadline.ts";
 
 type Handler = ApiListenerOptions["handler"];
 
@@ -77,7 +78,7 @@ Deno.test("a closed connection leaves no timer", {
     await once(other, "remoteSettings");
     other.destroy();
     client.destroy();
-    await left.promise;
+    await assertSettles(left.promise, "the response closes");
   }
 });
 

@@ -15,6 +15,7 @@ import {
   MAX_CONNECTIONS,
   MAX_HEADER_BYTES,
 } from "./listener.ts";
+import { assertSettles } from "../../tests/support/deadline.ts";
 
 const ROUNDS = 20;
 const BODY = '{"text":"hello"}';
@@ -261,7 +262,7 @@ Deno.test("rule 8: a connection without a request or TLS handshake times out", a
       socket.resume();
       const ended = new Promise((resolve) => socket.once("close", resolve));
       if (first !== "") socket.write(first);
-      return ended;
+      return assertSettles(ended, "the listener closes a silent connection");
     }));
   }
 });

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { userInfo } from "node:os";
 import { RuntimeError } from "../lib/errors.ts";
 import { basicAuthorization, type Challenge, dockerConfigCredentials, parseChallenges } from "./auth.ts";
+import { assertEnds } from "../../tests/support/deadline.ts";
 
 Deno.test("challenges are parsed, bearer first", async (t) => {
   const table: Record<string, Challenge[]> = {
@@ -31,9 +32,17 @@ Deno.test("challenges are parsed, bearer first", async (t) => {
 });
 
 Deno.test("parsing a long malformed challenge takes linear time", () => {
-  parseChallenges(`Bearer realm="${'\\"'.repeat(100_000)}`);
-  parseChallenges(`Bearer ${" ".repeat(100_000)}`);
-  parseChallenges("a".repeat(200_000));
+  // A quadratic parser needs more than 10 ** 12 steps for each.
+  const bearer = [{ scheme: "bearer", parameters: {} }];
+  for (
+    const [header, expected] of [
+      [`Bearer realm="${'\\"'.repeat(1_500_000)}`, bearer],
+      [`Bearer ${" ".repeat(3_000_000)}`, bearer],
+      ["a".repeat(3_000_000), []],
+    ] as const
+  ) {
+    assert.deepEqual(assertEnds(() => parseChallenges(header), header.slice(0, 20)), expected);
+  }
 });
 
 Deno.test("basic credentials are UTF-8 in base64", () => {

@@ -5,6 +5,7 @@ import net from "node:net";
 import { text } from "node:stream/consumers";
 import { DockerSockets } from "./docker_sockets.ts";
 import { MAX_UNREAD_BYTES } from "./paced_connections.ts";
+import { assertSettles } from "../../tests/support/deadline.ts";
 
 const NO_MOUNTS = { bind() {}, unmount: () => false, makePrivate() {}, share() {} };
 
@@ -52,7 +53,7 @@ Deno.test("a stream ends when its client disconnects", async () => {
   const socket = server.send(get("/events"));
   await once(socket, "data");
   socket.destroy();
-  await ended.promise;
+  await assertSettles(ended.promise, "the response closes");
 });
 
 Deno.test("a client that leaves too much unread gets no further response", async () => {

@@ -7,6 +7,7 @@ import { IDLE_TIMEOUT_MS, MAX_CONNECTIONS } from "../listener.ts";
 import type { Bindings } from "./mod.ts";
 import { listenHttp } from "./server.ts";
 import { exchange } from "./testing.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
 
 const natives = { Request, Response, Headers };
 const app = new Hono<{ Bindings: Bindings }>().get("/", (c) => c.text("page"));
@@ -113,7 +114,7 @@ Deno.test("a client that leaves before the response is detected", async () => {
   await asked.promise;
   curl.kill("SIGKILL");
   await curl.status;
-  await left.promise;
+  await assertSettles(left.promise, "the request's signal aborts");
 });
 
 Deno.test("a request without a valid URL form is refused", async () => {

@@ -17,6 +17,7 @@ import { testIdentity } from "./handshake/test_identity.ts";
 import { counting, keysOf, makePeerCertificate, refused, startPeer, turn } from "./testing.ts";
 import { until } from "../../../tests/support/until.ts";
 import { echoes, FULL_SIZES, MAX_ECHO_BYTES, SMALL_SIZES } from "./echo.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
 
 Deno.test("UDP and TCP have the same port, on IPv4, IPv6 and both", async () => {
   const hosts = {
@@ -235,8 +236,8 @@ Deno.test("a node that stalls while it joins is disconnected", async () => {
     ALPNProtocols: [PROTOCOL.enrolment],
   });
   socket.on("error", () => {});
-  await ended(socket);
-  while (b.port.pending > 0) await turn();
+  await assertSettles(ended(socket), "the connection ends");
+  await until("the port forgets the connection", () => b.port.pending === 0);
 });
 
 Deno.test("a thousand unauthenticated connections neither leak nor block members", async () => {

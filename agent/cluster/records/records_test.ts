@@ -11,6 +11,7 @@ import { NO_VERSION } from "./records.ts";
 import { derivedKeys } from "./sealing.ts";
 import { MemoryRecordDisk, memoryStore } from "./testing.ts";
 import { toWire } from "./wire.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
 
 const WRITER = new URL("./test_writer.ts", import.meta.url).pathname;
 
@@ -184,7 +185,7 @@ Deno.test("a write at any moment after another one is not forgotten", async () =
   for (let gap = 0; gap < 16; gap++) {
     await store.reseal();
     for (let i = 0; i < gap; i++) await Promise.resolve();
-    await store.reseal();
+    await assertSettles(store.reseal(), `a write ${gap} turns after another`);
   }
 });
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { brokenConstraint, parseConstraints } from "./constraints.ts";
 import { MAX_CONSTRAINT_LENGTH, MAX_CONSTRAINTS, MAX_EXPRESSION_LENGTH } from "../core/limits.ts";
+import { assertEnds } from "../../../tests/support/deadline.ts";
 
 const facts = { id: "id-1", name: "alpha", tags: { zone: "west", arch: "arm64", empty: "" } };
 
@@ -47,5 +48,6 @@ Deno.test("invalid and too long constraints are rejected", () => {
 
 Deno.test("pathological expressions take linear time", () => {
   const [constraint] = parseConstraints(["zone=~^(a+)+$"]);
-  assert.equal(constraint.holds({ ...facts, tags: { zone: `${"a".repeat(200)}b` } }), false);
+  const holds = () => constraint.holds({ ...facts, tags: { zone: `${"a".repeat(200)}b` } });
+  assert.equal(assertEnds(holds, "the match"), false);
 });

@@ -14,6 +14,7 @@ import { HOP_ALPN } from "./protocol.ts";
 import { HopSessions, MAX_DIALS, STREAMS_BEFORE_NEXT } from "./sessions.ts";
 import { HOP_KEY, pair, type TestNodeOptions } from "./test_node.ts";
 import { TestRelay } from "./test_relay.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
 
 const GET = "GET /p HTTP/1.1\r\nHost: app.test\r\n\r\n";
 const LAST_GET = "GET /p HTTP/1.1\r\nHost: app.test\r\nConnection: close\r\n\r\n";
@@ -185,7 +186,8 @@ Deno.test("a request behind a burst that fills several new sessions gets a strea
   });
   const peer = { kind: "peer", node: "b", hostname: "b", port: 1 } as const;
   const open = () => sessions.open(peer, new AbortController().signal);
-  await Promise.all(Array.from({ length: MAX_DIALS * MAX_STREAMS + 1 }, open));
+  const streams = Promise.all(Array.from({ length: MAX_DIALS * MAX_STREAMS + 1 }, open));
+  await assertSettles(streams, "each request gets a stream");
   isMember = false;
   sessions.closeRevoked(); // ends the sessions
 });

@@ -5,6 +5,7 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import { until } from "../../../tests/support/until.ts";
 import { answering, answerOf, APP, curl, eventuallyIdle, SHORT, withSession } from "../testing/http2.ts";
 import { proxyTo, TestUpstream } from "../testing/support.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
 
 Deno.test("a stream reset aborts the upstream request before and during the response", async () => {
   for (const answer of ["", "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nabc"]) {
@@ -22,7 +23,7 @@ Deno.test("a stream reset aborts the upstream request before and during the resp
       if (answer) await once(stream, "response");
       await asked.promise;
       stream.close(http2.constants.NGHTTP2_CANCEL);
-      await gone.promise;
+      await assertSettles(gone.promise, "the upstream connection ends");
     });
   }
 });

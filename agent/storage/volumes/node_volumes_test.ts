@@ -57,6 +57,7 @@ Deno.test("a node that is behind fetches the records, instead of refusing a new 
     catchUp: () => Promise.resolve(doubt = undefined),
   });
   await volumes.acquire(PG);
+  assert.deepEqual((await volumes.list()).map(({ name }) => name), ["pg"]);
 });
 
 Deno.test("a failed start keeps a new volume that another service of the application uses", async () => {

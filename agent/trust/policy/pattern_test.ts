@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { assertEnds } from "../../../tests/support/deadline.ts";
 import { glob, pathGlob } from "./pattern.ts";
 
 Deno.test("a star matches within a path segment, two stars across segments", () => {
@@ -22,7 +23,6 @@ Deno.test("a star matches within a path segment, two stars across segments", () 
 
 Deno.test("pattern matching has no exponential case", () => {
   const match = glob("*a".repeat(120));
-  // A backtracking matcher would not finish.
-  assert.equal(match(`${"a".repeat(400)}b`), false);
+  assert.equal(assertEnds(() => match(`${"a".repeat(400)}b`), "the match"), false);
   assert.equal(match("a".repeat(400)), true);
 });
