@@ -1,7 +1,7 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { announceCluster } from "./commands/contexts/announce.ts";
 import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
-import { currentSpelling, suggestedCommand } from "./commands/spellings.ts";
+import { suggestedCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode, type Finish } from "./exit.ts";
 import type { Io } from "./io.ts";
 import { displayOf } from "./options/display.ts";
@@ -87,8 +87,7 @@ function usageError(text: string, parent: CommandUnknownOpts): string {
   const error = invalid === undefined ? message : flag === undefined ? invalid : `${flag}: ${invalid}`;
   const command = UNKNOWN_COMMAND.exec(error)?.[1];
   const reason = command === undefined ? error : `unknown command "${command}"`;
-  const suggestions = similar?.split(", ").map((name) => currentSpelling(parent, name)).join(", ");
-  const name = (command && suggestedCommand(parent, command)) ?? suggestions?.replace(/, (?=[^,]*$)/, " or ");
+  const name = (command && suggestedCommand(parent, command)) ?? similar?.replace(/, (?=[^,]*$)/, " or ");
   const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
   return `hypercore: ${reason}${hint}\n`;
 }

@@ -36,8 +36,8 @@ Deno.test("invalid input exits with 2 and one line that names flag and value", a
       [["cluster", "10.0.0.1:79460"], /"10\.0\.0\.1:79460" has a port outside 1 to 65535/],
       [["agent", "--join", "c2hvcnQ=@n1"], /--join.*the gossip key has 5 bytes/],
       [["agent", "--join", "hcj_short@n1"], /--join.*the join token is not complete/],
-      [["join-token", "create", "--uses", "0"], /--uses.*"0" is not a whole number from 1/],
-      [["join-token", "create", "--ttl", "1ms"], /--ttl.*not between 1000ms and/],
+      [["node", "join-token", "create", "--uses", "0"], /--uses.*"0" is not a whole number from 1/],
+      [["node", "join-token", "create", "--ttl", "1ms"], /--ttl.*not between 1000ms and/],
       [["agent", "--join", "TOKEN@n1"], /--join.*"hypercore node join-token create"/],
       [["install", "--dry-run", "--prefix", "usr"], /--prefix: "usr" must be an absolute path/],
       [["agent", "--encrypt", "!"], /--encrypt: the gossip key is not base64/],
@@ -152,7 +152,7 @@ Deno.test("every flag of the upstream program is accepted", async () => {
 });
 
 Deno.test("ls and rm are list and remove everywhere", async () => {
-  for (const group of ["image", "token", "join-token", "volume", "secret", "context"]) {
-    assert.match((await runCli([group, "--help"])).out, /list, ls .*remove, rm /s);
+  for (const group of ["image", "token", "node join-token", "volume", "secret", "context"]) {
+    assert.match((await runCli([...group.split(" "), "--help"])).out, /list, ls .*remove, rm /s);
   }
 });

@@ -125,7 +125,7 @@ make_lan() {
 }
 
 # Prints the address with which a new node joins: a token that works once, and the address of node n1.
-join_address() { hc 1 join-token create --json | sed 's/.*"join":"\([^"]*\)".*/\1/'; }
+join_address() { hc 1 node join-token create --json | sed 's/.*"join":"\([^"]*\)".*/\1/'; }
 
 start_agent() {
   local node=$1 join=()
@@ -148,7 +148,7 @@ wait_ready() {
   done
 }
 
-sees() { [ "$(hc "$1" members --json --status alive | grep -c '"name"')" = "$2" ]; }
+sees() { [ "$(hc "$1" node list --json --status alive | grep -c '"name"')" = "$2" ]; }
 is_gone() { local listed; listed=$(hc "$1" list --json) && ! grep -q "\"name\": \"$name\"" <<<"$listed"; }
 page() { curl --noproxy '*' -fsS --max-time 5 -H "Host: $workload.localhost" "http://$net.$1:$port/"; }
 is_page() { page "$1" | grep -q "Hello from a container"; }
@@ -219,7 +219,7 @@ start() {
   done
   for node in $NODES; do wait_ready "$node"; done
   for node in $NODES; do wait_for "node n$node sees all members" sees "$node" 3; done
-  hc 1 members
+  hc 1 node list
 
   say "a sample image, made here and loaded on each node (no registry is needed)"
   make_image "$work"
@@ -262,14 +262,14 @@ start() {
   wait_for "the page through node n$other" is_page "$other"
   echo "the first workload has failed over too: it runs elsewhere, under the same id and URL:"
   hc "$other" list
-  hc "$other" members
+  hc "$other" node list
 
   say "node n$victim comes back"
   ip -n "$(netns "$victim")" link set lan0 up
   start_agent "$victim"
   wait_ready "$victim"
   for node in $NODES; do wait_for "node n$node sees all members" sees "$node" 3; done
-  wait_for "node n$victim has removed its outdated instances" sh -c "[ \"\$('$data/hc' $victim info | sed -n 's/^workloads *\([0-9]*\) here.*/\1/p')\" = 0 ]"
+  wait_for "node n$victim has removed its outdated instances" sh -c "[ \"\$('$data/hc' $victim node info | sed -n 's/^workloads *\([0-9]*\) here.*/\1/p')\" = 0 ]"
   hc "$victim" list
   show_pages
 

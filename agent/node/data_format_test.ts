@@ -41,7 +41,7 @@ Deno.test("a data directory of an old, newer or damaged version is refused uncha
     await Deno.writeTextFile(`${dataDir}/format`, `${version}\n`);
     await assert.rejects(lockAgent(paths), message);
     await assert.rejects(markDataFormat(dataDir), message);
-    for (const command of ["node allow /srv", "identity rotate --offline", "agent --release-folders"]) {
+    for (const command of ["node allow /srv", "node identity rotate --offline", "agent --release-folders"]) {
       assert.match((await runCli([...command.split(" "), "--data-dir", dataDir])).err, message);
     }
     assert.deepEqual([readdirSync(dataDir), await readDataFormat(dataDir)], [["format"], version]);

@@ -102,7 +102,7 @@ export interface NodeOptions {
   domainNetwork: DomainNetwork;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload: (listener: () => void) => () => void;
-  /** Stops the agent, for example after `hypercore leave`. */
+  /** Stops the agent, for example after `hypercore node leave`. */
   stop: () => void;
   /** Restarts the agent and its workloads. Called when the node gets a new subnet. */
   restart: () => void;

@@ -26,7 +26,9 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
 
   await t.step("on the same machine", async () => {
     const files = { [`${dataDir}/token`]: TOKEN, [certFile]: await Deno.readTextFile(certFile) };
-    const { out, err } = await runCli(["info", "--json", "--api", address, "--data-dir", dataDir], { files });
+    const { out, err } = await runCli(["node", "info", "--json", "--api", address, "--data-dir", dataDir], {
+      files,
+    });
     assert.equal(err, "");
     pin = JSON.parse(out).apiPin;
   });
@@ -55,7 +57,9 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
       const api = `https://127.0.0.1:${running.apiAddress.port}`;
       const list = () => runCli(["list", "--quiet", "--api", api], { env: { HYPERCORE_TOKEN: token } });
       await until("the node knows the token", async () => (await list()).code === 0);
-      const { code, err } = await runCli(["leave", "--api", api], { env: { HYPERCORE_TOKEN: token } });
+      const { code, err } = await runCli(["node", "leave", "--api", api], {
+        env: { HYPERCORE_TOKEN: token },
+      });
       assert.deepEqual([code, err], [
         1,
         'hypercore: Cannot handle the request: it needs the role "admin", and "ann" has the role "read"\n',

@@ -1,6 +1,5 @@
 import type { Command, CommandUnknownOpts } from "@commander-js/extra-typings";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
-import { currentSpelling } from "./spellings.ts";
 
 /** Shells with a completion script. */
 export type Shell = "bash" | "zsh" | "fish";
@@ -46,11 +45,9 @@ export function completionScript(program: Command, shell: Shell): string {
 
 function collect(command: Command | CommandUnknownOpts, path: string[] = []): Entry[] {
   const children = command.createHelp().visibleCommands(command);
-  // Do not suggest old command names, but still complete their arguments.
-  const proposed = children.filter((child) => currentSpelling(command, child.name()) === child.name());
   const entry: Entry = {
     path: path.join(" "),
-    commands: proposed.flatMap((child) =>
+    commands: children.flatMap((child) =>
       [child.name(), ...child.aliases()].map((name) => ({ name, description: child.description() }))
     ),
     kind: kindOf(command.registeredArguments[0]?.name()),

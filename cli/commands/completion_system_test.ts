@@ -31,7 +31,6 @@ Deno.test("bash proposes commands, flags and the names that a command takes", as
     "hypercore rm ": "db web web-2",
     "hypercore node dr": "drain",
     "hypercore node drain n": "n1 n2",
-    "hypercore drain n": "n1 n2",
     "hypercore dr": "",
     "hypercore backup s": "shop",
     "hypercore backup res": "restore",

@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import type { Io } from "../io.ts";
 import { runCli } from "../testing/run_cli.ts";
 import { buildProgram } from "./mod.ts";
-import { MOVED_COMMANDS } from "./spellings.ts";
 
 Deno.test("--help fits into 40 lines of 80 columns, and begins with up", async () => {
   const lines = (await runCli(["--help"])).out.trimEnd().split("\n");
@@ -11,7 +10,7 @@ Deno.test("--help fits into 40 lines of 80 columns, and begins with up", async (
   assert.match(lines.find((line) => line.startsWith("  "))!, /^ {2}up /);
 });
 
-Deno.test("--help names every command and option, and no old spelling", async () => {
+Deno.test("--help names every command and option", async () => {
   const { out } = await runCli(["--help"]);
   const [described, more] = out.split("More commands:");
   const named = [...described.matchAll(/^ {2}(.{21})/gm), ...more.matchAll(/^ {2}.{22}(.*)/gm)]
@@ -20,7 +19,7 @@ Deno.test("--help names every command and option, and no old spelling", async ()
   const commands = program.createHelp().visibleCommands(program).map((command) => command.name());
   assert.deepEqual(
     named.sort(),
-    [...commands.filter((name) => !MOVED_COMMANDS.has(name)), "cluster", "ls"].sort(),
+    [...commands, "cluster", "ls"].sort(),
   );
   for (const { short, long } of program.options.filter(({ long }) => long !== "--version")) {
     assert.match(out, new RegExp(`\\s${short ?? long}[,.]`));

@@ -11,15 +11,14 @@ import type { ClientOptions } from "../options/mod.ts";
 /**
  * The commands in whose output the volume names of managed directories are replaced with the directories'
  * paths. A replacement cannot break the layout, because these commands print prose or have volumes only in a
- * table's last column. Includes the top-level spellings of version 0.4.0.
+ * table's last column.
  */
 const COMMANDS = new Set([
   "apps",
   "backup",
   "check",
-  "drain",
   "move",
-  ...["acknowledge", "create", "recover", "restore"].flatMap((name) => [name, `backup ${name}`]),
+  ...["acknowledge", "create", "recover", "restore"].map((name) => `backup ${name}`),
   ...["drain", "lost", "remove"].map((name) => `node ${name}`),
 ]);
 /** Timeout for looking up the paths of an application's managed directories, in milliseconds. */

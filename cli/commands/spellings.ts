@@ -12,26 +12,6 @@ const FLAG_ALIASES = new Map([
   ["--no-tty", "no-TTY"],
 ]);
 
-/**
- * Maps each top-level command of version 0.4.0 that is now a subcommand to its current spelling. The old
- * spelling still works, but is hidden.
- */
-export const MOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
-  ["members", "node list"],
-  ...["info", "cordon", "uncordon", "drain", "join", "leave", "join-token", "identity", "attest"]
-    .map((name) => [name, `node ${name}`] as const),
-  ["backups", "backup list"],
-  ...["restore", "acknowledge", "offsite", "recover"].map((name) => [name, `backup ${name}`] as const),
-]);
-
-/**
- * Returns the name by which a subcommand is called today. This differs from `name` only for top-level
- * commands that have since been moved into a command group.
- */
-export function currentSpelling(parent: Pick<CommandUnknownOpts, "parent">, name: string): string {
-  return parent.parent === null ? MOVED_COMMANDS.get(name) ?? name : name;
-}
-
 /** Adds the standard aliases, such as `ls` for `list` and Docker's flag names, to all commands in a tree. */
 export function addSpellings(command: CommandUnknownOpts): void {
   const alias = COMMAND_ALIASES.get(command.name());
@@ -52,21 +32,34 @@ export function addSpellings(command: CommandUnknownOpts): void {
   command.commands.forEach(addSpellings);
 }
 
-/** Maps command names that users know from Docker, Kubernetes or Serf to the Hypercore command to suggest. */
+/** Maps command names that users know from Docker, Kubernetes, Serf or version 0.4.0 to the Hypercore command to suggest. */
 const OTHER_NAMES = new Map(Object.entries({
+  "backups": "backup list",
   "compose": "the command without 'compose', such as 'hypercore up'",
   "delete": "remove",
   "describe": "inspect",
   "event": "events, or gossip event",
   "get": "list",
   "load": "image load",
+  "members": "node list",
   "nodes": "node list",
   "rmi": "image rm",
   "status": "check",
   "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
-  ...Object.fromEntries(
-    ["force-leave", "keygen", "keys", "query", "reachability", "rtt"].map((name) => [name, `gossip ${name}`]),
-  ),
+  ...movedTo("gossip", ["force-leave", "keygen", "keys", "query", "reachability", "rtt"]),
+  ...movedTo("node", [
+    "info",
+    "cordon",
+    "uncordon",
+    "drain",
+    "join",
+    "leave",
+    "join-token",
+    "identity",
+    "attest",
+  ]),
+  ...movedTo("node", ["revoke", "review", "confirm", "discard"]),
+  ...movedTo("backup", ["restore", "acknowledge", "offsite", "recover"]),
 }));
 
 /**
@@ -74,5 +67,12 @@ const OTHER_NAMES = new Map(Object.entries({
  * suggestion.
  */
 export function suggestedCommand(parent: CommandUnknownOpts, word: string): string | undefined {
-  return OTHER_NAMES.get(parent.parent === null ? word : `${parent.name()} ${word}`);
+  if (parent.parent !== null) return OTHER_NAMES.get(`${parent.name()} ${word}`);
+  // In version 0.4.0, `members` had subcommands, such as `members revoke`.
+  const subcommand = word === "members" ? OTHER_NAMES.get(parent.args[1]) : undefined;
+  return subcommand ?? OTHER_NAMES.get(word);
+}
+
+function movedTo(group: string, names: readonly string[]): Record<string, string> {
+  return Object.fromEntries(names.map((name) => [name, `${group} ${name}`]));
 }

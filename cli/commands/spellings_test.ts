@@ -3,7 +3,6 @@ import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import type { Io } from "../io.ts";
 import { runCli } from "../testing/run_cli.ts";
 import { buildProgram } from "./mod.ts";
-import { MOVED_COMMANDS } from "./spellings.ts";
 
 /** What `CONNECTION` stands for in the list of the commands of version 0.4.0. */
 const CONNECTION = "--config --grpc-bind-addr --api --api-ca --api-pin --token --data-dir --context";
@@ -24,7 +23,7 @@ function flagsOf(command: CommandUnknownOpts): (string | undefined)[] {
   return command.options.flatMap(({ short, long }) => [short, long]);
 }
 
-Deno.test("every command, argument and flag of version 0.4.0 is still accepted", () => {
+Deno.test("every command, argument and flag of version 0.4.0 is accepted under its current spelling", () => {
   const list = Deno.readTextFileSync(new URL("../testing/commands_0.4.0.txt", import.meta.url));
   for (const line of list.trim().split("\n")) {
     const [path, syntax] = line.split(":");
@@ -40,13 +39,24 @@ Deno.test("every command, argument and flag of version 0.4.0 is still accepted",
   }
 });
 
-Deno.test("a moved command has the same flags under both spellings", () => {
-  for (const [old, current] of MOVED_COMMANDS) {
-    assert.deepEqual(flagsOf(commandAt(`hypercore ${current}`)), flagsOf(commandAt(`hypercore ${old}`)));
+Deno.test("a spelling of version 0.4.0 gets an error that names the new one", async () => {
+  const spellings = [
+    ["members --json", "node list"],
+    ["backups shop", "backup list"],
+    ...["revoke", "review", "confirm", "discard"].map((name) => [`members ${name} n1`, `node ${name}`]),
+    ...["info", "cordon", "uncordon", "drain", "join", "leave", "join-token", "identity", "attest"]
+      .map((name) => [name, `node ${name}`]),
+    ...["restore", "acknowledge", "offsite", "recover"].map((
+      name,
+    ) => [`${name} shop --yes`, `backup ${name}`]),
+  ];
+  for (const [old, current] of spellings) {
+    const args = old.split(" ");
+    const { code, err } = await runCli(args);
+    assert.deepEqual([code, err], [2, `hypercore: unknown command "${args[0]}"; did you mean ${current}?\n`]);
   }
 });
 
-Deno.test("a misspelled old command leads to today's spelling", async () => {
-  assert.match((await runCli(["uncordn"])).err, /did you mean node uncordon\?/);
+Deno.test("a misspelled command leads to the right one", async () => {
   assert.match((await runCli(["node", "drian"])).err, /did you mean drain\?/);
 });

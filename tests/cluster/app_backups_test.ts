@@ -103,7 +103,13 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     first = moment!.atMs;
     assert.deepEqual(moment!.volumes, [DB, FILES]);
     assert.deepEqual(await restorePoints(), [first]);
-    const listed = await runCli(["backups", application, "--api", `127.0.0.1:${n3.running.apiAddress.port}`]);
+    const listed = await runCli([
+      "backup",
+      "list",
+      application,
+      "--api",
+      `127.0.0.1:${n3.running.apiAddress.port}`,
+    ]);
     assert.match(listed.out, / shop\.db\.\.data--1, shop_files\n/);
     await write("two");
     await assert.rejects(apps.restore({ application, atMs: first - 1n }), /its oldest backup is from 20/);
@@ -112,7 +118,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
 
   await t.step("a file of a backup is listed and copied by its path in the service", async () => {
     const at = new Date(Number(first)).toISOString(), dir = await Deno.makeTempDir({ dir: n3.dataDir });
-    assert.match((await cli("backups", "shop/web:/files")).out, /^\S+ +3 B {2}text\n$/);
+    assert.match((await cli("backup", "list", "shop/web:/files")).out, /^\S+ +3 B {2}text\n$/);
     const copied = await cli("cp", "--at", at, "shop/db:/data/text", dir);
     assert.match(copied.err, new RegExp(`^as of ${at}, from the backup on n[23]\n$`));
     assert.equal(await Deno.readTextFile(`${dir}/text`), "one");
@@ -202,7 +208,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
         await store.changeCatalog({ repository, lost: [backups.at(-1)!.snapshot] });
       }
     }
-    assert.match((await cli("backups", application)).out, /^TIME.*\n[^(]*\n.*\(lost\).*\n$/);
+    assert.match((await cli("backup", "list", application)).out, /^TIME.*\n[^(]*\n.*\(lost\).*\n$/);
     await assert.rejects(apps.restore({ application }), /its backup of \S+ is damaged; use --at to choose/);
   });
 
@@ -231,7 +237,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("the files of a backup are read without the volume's node", async () => {
-    const { out, err } = await cli("backups", "shop/db:/data/text", "--json");
+    const { out, err } = await cli("backup", "list", "shop/db:/data/text", "--json");
     assert.equal(err, "");
     assert.equal(JSON.parse(out).sizeBytes, 3);
   });

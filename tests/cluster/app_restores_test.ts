@@ -95,11 +95,11 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
       seen.push(runningWeb());
       return Promise.reject(new Error("the disk has failed"));
     };
-    await run("restore shop", 1).finally(() => prototype.offer = offer);
+    await run("backup restore shop", 1).finally(() => prototype.offer = offer);
     assert.deepEqual([seen, read()], [[""], "schema 2"]);
     await until("the failed restore has started it again", () => runningWeb() === "web:2");
 
-    const text = await run("restore shop --yes");
+    const text = await run("backup restore shop --yes");
     assert.match(text, /web stays stopped: it has the image web:2, but the backup was made with web:1\./);
     assert.match(text, /hypercore up\n.*: hypercore start shop\/web\n/);
     assert.match(
@@ -134,7 +134,7 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     await backUp();
     await run("start shop/web");
     await run("restart shop/edge");
-    assert.match(await run("restore shop"), /web stays stopped: .* made with web:1\./);
+    assert.match(await run("backup restore shop"), /web stays stopped: .* made with web:1\./);
     await deploy("web:1");
     assert.equal(runningWeb(), "web:1");
   });
@@ -154,7 +154,7 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     n1.engine.exit(id, 0);
     await until("the migration has completed", () => migrations()[0].status === "completed");
     await untilRecordsAgree(nodes);
-    assert.match(await run("restore shop"), /migrate stays stopped/);
+    assert.match(await run("backup restore shop"), /migrate stays stopped/);
     assert.match(await run("restart shop", 1), /a restore has left "migrate" stopped/);
     await run("rollback shop");
     await until("the migration is removed", () => migrations().length === 0);
@@ -163,8 +163,8 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
   await t.step("a deleted volume comes back on its node while the application is down", async () => {
     await run("remove shop --volumes");
     assert(!existsSync(dir));
-    assert.match(await run("backups shop"), new RegExp(`${first} .* shop_db\n`));
-    const text = await run("restore shop");
+    assert.match(await run("backup list shop"), new RegExp(`${first} .* shop_db\n`));
+    const text = await run("backup restore shop");
     assert.match(
       text,
       /shop_db on n2 is restored; it had been deleted\n[^]*shop is down\. Start it with: hypercore up\n/,
@@ -178,13 +178,16 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     async () => {
       await deploy("web:1");
       await deploy("web:2");
-      await run("restore shop");
+      await run("backup restore shop");
       await run("rollback shop");
       assert.equal(runningWeb(), "web:1");
       await deploy("web:2");
       await run("remove shop");
-      await run("restore shop");
-      assert.match(await run("restore shop"), /web had the image web:1\. It has had another image since/);
+      await run("backup restore shop");
+      assert.match(
+        await run("backup restore shop"),
+        /web had the image web:1\. It has had another image since/,
+      );
     },
   );
 
@@ -193,7 +196,7 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     await run("remove shop --volumes");
     await deploy("web:1");
     write("empty");
-    const { volumes: [{ keptAs }], stoppedServices } = await json("restore shop");
+    const { volumes: [{ keptAs }], stoppedServices } = await json("backup restore shop");
     assert.deepEqual([read(), stoppedServices, runningWeb()], ["schema 1", [], "web:1"]);
     assert.equal(await Deno.readTextFile(`${n2.dataDir}/volumes/${keptAs}/data/text`), "empty");
   });
@@ -208,9 +211,9 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     }
     write("newer");
     await assert.rejects(apps.restore({ application }), /does not record its images/);
-    await run("restore shop", 2);
+    await run("backup restore shop", 2);
     assert.equal(read(), "newer");
-    await run("restore shop --yes");
+    await run("backup restore shop --yes");
     assert.equal(read(), "schema 1");
   });
 });

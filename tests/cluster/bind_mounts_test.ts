@@ -135,9 +135,9 @@ Deno.test("root's project on a node gets its real paths", async ({ step }) => {
           return create(container, options);
         };
       }
-      await cli("drain n1 --min-uptime 0s", { code: 1 });
+      await cli("node drain n1 --min-uptime 0s", { code: 1 });
       assert.match(await cli("restart web"), /runs on n2 with a copy of its files/);
-      await cli("uncordon n1");
+      await cli("node uncordon n1");
       await until(
         "it is back",
         () => given.at(-1)!.startsWith("n1") && placed("shop-web").join() === "n1 ~/shop/app.conf",

@@ -89,9 +89,9 @@ Deno.test("a port that its service's node closes stays closed on all nodes", asy
   await t.step(
     "the first start closes it on the other node, and check gives no advice to open it",
     async () => {
-      await cli("cordon", "n2");
+      await cli("node", "cordon", "n2");
       await up();
-      await cli("uncordon", "n2");
+      await cli("node", "uncordon", "n2");
       await untilClosed({ n1: [], n2: BOTH });
       const text = await findings();
       assert.match(text, /^ok closed: port 5432 of db is closed to public addresses on all nodes, .* of n1/m);
@@ -101,7 +101,7 @@ Deno.test("a port that its service's node closes stays closed on all nodes", asy
 
   await t.step("a move and a later deployment on an open node change nothing", async () => {
     await cli("move", "shop/db", "--to", "n2");
-    await cli("cordon", "n1");
+    await cli("node", "cordon", "n1");
     await up({ env: ["A=1"] });
     await untilClosed({ n1: [], n2: BOTH });
   });
@@ -165,7 +165,7 @@ Deno.test("a port that its service's node closes stays closed on all nodes", asy
 
   await t.step("what Docker's rules closed stays closed, also on the proxy's exclusive port", async () => {
     closing.clear();
-    await cli("uncordon", "n1");
+    await cli("node", "uncordon", "n1");
     const fields = { ports: { 5080: 80 }, ownPorts: [5080] };
     const closed = ["5080/tcp", "5432/tcp"];
     await up(fields, ["5080", "5432"]);

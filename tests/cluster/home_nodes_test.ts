@@ -66,10 +66,10 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       /first\/data has no mirror and no backup[^]*up --backup/,
     );
     assert.match(
-      await cli("drain n1", { code: 1 }),
+      await cli("node drain n1", { code: 1 }),
       /first\/data is unprotected.*up --copies 2/,
     );
-    await cli("uncordon n1");
+    await cli("node uncordon n1");
     const target = create(OffsiteSettingsSchema, {
       target: { url: "/offsite" },
       everySeconds: 3_600,
@@ -78,9 +78,9 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     await n1.running.records.put(OFFSITE_SETTINGS, toBinary(OffsiteSettingsSchema, target), {
       isSecret: true,
     });
-    assert.match(await cli("offsite status", { code: 1 }), /do not include \S+first\/data of blog/);
+    assert.match(await cli("backup offsite status", { code: 1 }), /do not include \S+first\/data of blog/);
     await cli("up -d --exclude-folder data", { at: "first" });
-    await cli("offsite status");
+    await cli("backup offsite status");
     await cli("up -d --include-folder data", { at: "first" });
     write(
       `${dir}/wiki/compose.yaml`,
@@ -91,7 +91,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       /do not include \S+pages. Add --backup every=1h\?/,
     );
     await cli("down", { at: "wiki" });
-    await cli("offsite remove");
+    await cli("backup offsite remove");
   });
 
   await step("a plain project names its data, and does not start without it", async () => {
@@ -150,7 +150,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
 
   await step("restore asks, and is refused while another workload uses the folder", async () => {
     assert.match(
-      await cli("restore blog", { answer: "n\n", code: 1 }),
+      await cli("backup restore blog", { answer: "n\n", code: 1 }),
       /all files in \S+third go back[^]*Replace these files\?/,
     );
     write(
@@ -159,7 +159,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     );
     await cli("up -d --yes", { at: "stats" });
     assert.match(
-      await cli("restore blog --yes", { code: 1 }),
+      await cli("backup restore blog --yes", { code: 1 }),
       /stats uses \S+third too.*hypercore stop stats/,
     );
     await cli("down", { at: "stats" });

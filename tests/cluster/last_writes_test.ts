@@ -61,7 +61,7 @@ async function storedFiles(shop: MirroredShop, node: TestNode): Promise<string[]
 Deno.test("machines that shut down together keep all copies whole and in sync", async () => {
   await using shop = new MirroredShop();
   const [primary, ...mirrors] = await withThreeCopies(shop);
-  for (const { name } of mirrors) await cli(primary, `cordon ${name}`);
+  for (const { name } of mirrors) await cli(primary, `node cordon ${name}`);
   saveAtStop(primary, "state");
   // The database takes until the idle machines have nothing else to wait for.
   const mayExit = Promise.withResolvers<void>();

@@ -136,7 +136,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     Deno.chownSync(env, 1000, 1000);
     assert.match(await cli("backup site"), new RegExp(`: ${cwd} on `));
     assert.match(await cli("volume list"), new RegExp(`^${cwd} +n1 `, "m"));
-    assert.match(await cli("backups ."), / \.env$/m);
+    assert.match(await cli("backup list ."), / \.env$/m);
     for (const number of [1, 2]) {
       write(env, `KEY=${number}`);
       assert.match(await cli(`cp --at 0s ./.env ${cwd}`), new RegExp(`kept as ${env}.~${number}~\n`));

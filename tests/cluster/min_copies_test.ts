@@ -35,11 +35,14 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
     };
     const others = shop.nodes.filter((node) => node !== holder).map((node) => shop.blocksOf(node));
     for (const blocks of others) blocks.lacking = "no room";
-    assert.match(await cli(holder, "restore shop"), /only 1 of the 2 copies .*n.: no room.*--min-copies 1/);
+    assert.match(
+      await cli(holder, "backup restore shop"),
+      /only 1 of the 2 copies .*n.: no room.*--min-copies 1/,
+    );
     assert.deepEqual(written, { running: 0, stopped: 0 });
 
     for (const blocks of others) blocks.lacking = undefined;
-    const [, kept] = /kept as (\S+)/.exec(await cli(holder, "restore shop"))!;
+    const [, kept] = /kept as (\S+)/.exec(await cli(holder, "backup restore shop"))!;
     assert(written.running > 2 * photoBytes && written.stopped < photoBytes / 2, JSON.stringify(written));
     Deno.removeSync(photo);
     assert.deepEqual(shop.rows(holder), ["first"]);

@@ -144,7 +144,7 @@ export function callContext(signal: AbortSignal): HandlerContext {
   return { signal, values: createContextValues(), requestHeader: new Headers() } as HandlerContext;
 }
 
-/** Creates a join token on a node, as `hypercore join-token create` does. */
+/** Creates a join token on a node, as `hypercore node join-token create` does. */
 export async function newJoinToken(node: TestNode, { uses = 1, ttlMs = 60_000 } = {}): Promise<string> {
   const request = { uses, ttlMs: String(ttlMs) };
   const { token } = await node.call("hypercore.v1.ClusterAdminService/CreateJoinToken", request);

@@ -40,7 +40,7 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
   };
   const settled = (images: string) => until(`${images} run`, async () => await running() === images);
   // All calls are forwarded.
-  await ok("cordon n1");
+  await ok("node cordon n1");
 
   await t.step("up of a service takes its dependencies, and leaves the others alone", async () => {
     await write(compose(1));

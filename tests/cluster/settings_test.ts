@@ -77,7 +77,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     { settings = {}, through }: { settings?: SettingValues; through?: TestNode } = {},
   ) => {
     const [joinToken, address] = through
-      ? JSON.parse(await ok(through, "join-token create --json")).join.split("@")
+      ? JSON.parse(await ok(through, "node join-token create --json")).join.split("@")
       : [];
     const options = machines[name].options({ settings }, through && { joinToken, joins: [address] });
     return stack.use(await startNodes([name], () => options)).nodes[0];
@@ -196,7 +196,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     await untilRecordsAgree([n1, n2, n3]);
     assert.match(await ok(n3, "certificates"), /^shop.example.org .* ok$/m);
     isolate(n1, [n2, n3]);
-    assert.match((await run(n2, "members revoke n1")).output, /setting\/trusted-proxy: 192\.0\.2\.0/);
+    assert.match((await run(n2, "node revoke n1")).output, /setting\/trusted-proxy: 192\.0\.2\.0/);
     await untilRecordsAgree([n2, n3]);
     await until("the proxy has the certificate", () => machines.n2.proxy.certificates.length === 1);
     assert.deepEqual(sites("n2"), {
@@ -218,19 +218,19 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     await recoverRecords(saved, fake<RecoveredRecordsOptions>({ records: n5.running.records }));
     assert.deepEqual([sites("n5").hstsSeconds, sites("n5").trustedProxies], [86_400, "unknown"]);
     assert.match(await ok(n5, "settings"), /^acme-eab +ann:… +-$/m);
-    await ok(n5, `members confirm ${n1.identity.nodeId} setting/trusted-proxy`);
+    await ok(n5, `node confirm ${n1.identity.nodeId} setting/trusted-proxy`);
     assert.deepEqual(sites("n5").trustedProxies, [BALANCER, "::1"]);
   });
 
   await t.step("the trusted proxies cannot be discarded, but replaced", async () => {
     assert.match(
-      (await run(n2, "members discard n1")).output,
+      (await run(n2, "node discard n1")).output,
       /Cannot discard "setting\/trusted-proxy".*settings set/,
     );
-    await ok(n2, "members confirm n1 setting/acme");
+    await ok(n2, "node confirm n1 setting/acme");
     assert.match(await ok(n2, "certificates"), /^shop.example.org .* ok$/m);
     await ok(n2, "settings set trusted-proxy 198.51.100.7");
-    await ok(n2, "members discard n1");
+    await ok(n2, "node discard n1");
     await untilRecordsAgree([n2, n3]);
     assert.deepEqual([sites("n3").trustedProxies, sites("n3").suspendedBaseDomain], [
       ["198.51.100.7"],
@@ -286,7 +286,7 @@ Deno.test("a node that joins has the first node's base URL and respawn", async (
   const machines = new Map<TestNode, Machine>();
   const start = async (name: string, settings: SettingValues, through?: TestNode) => {
     const [joinToken, address] = through
-      ? JSON.parse(await ok(through, "join-token create --json")).join.split("@")
+      ? JSON.parse(await ok(through, "node join-token create --json")).join.split("@")
       : [];
     const machine = new Machine();
     const options = machine.options({ settings }, {
@@ -337,7 +337,7 @@ Deno.test("a node that joins has the first node's base URL and respawn", async (
 
   await t.step("localhost outlasts the revocation of the first node", async () => {
     isolate(n1, [n2, n3]);
-    assert.match((await run(n2, "members revoke n1")).output, /first-node\/respawn-on-node-failure: false/);
+    assert.match((await run(n2, "node revoke n1")).output, /first-node\/respawn-on-node-failure: false/);
     assert.deepEqual(sites()[1], ["localhost", false]);
   });
 });

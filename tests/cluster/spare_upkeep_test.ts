@@ -86,7 +86,7 @@ Deno.test("the defaults give way to a restore, a full disk and node lost", async
 
   await step("a restore for which no other node has room lowers it until they have", async () => {
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = "no room";
-    assert.match(await ok(holder, "restore shop --yes"), /warning: .*LOWERED from 2 to 1/);
+    assert.match(await ok(holder, "backup restore shop --yes"), /warning: .*LOWERED from 2 to 1/);
     assert.deepEqual([shop.runsOn(holder), shop.rows(holder)], [true, ["saved"]]);
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = undefined;
     await until("the minimum is 2", () => minCopiesOf(valueOn(holder)) === 2);
@@ -128,11 +128,11 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
   await shop.commit(holder, "saved");
 
   await step("a drained node keeps its copy", async () => {
-    await ok(holder, `drain ${holder.name}`);
+    await ok(holder, `node drain ${holder.name}`);
     const next = await until("it runs elsewhere", () => shop.runsOn(holder) ? undefined : running());
     await until("all copies are in sync", () => shop.inSync(next).length === 3);
     assert.deepEqual([minCopiesOf(valueOn(next)), shop.rows(next)], [2, ["saved"]]);
-    await ok(holder, `uncordon ${holder.name}`);
+    await ok(holder, `node uncordon ${holder.name}`);
   });
 
   await step("the volume of an application that is down leaves a drained node, with all writes", async () => {
@@ -140,26 +140,26 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
     const others = shop.nodes.filter((node) => node !== primary);
     await shop.commit(primary, "last");
     await ok(primary, "down shop");
-    for (const { name } of others) await ok(primary, `cordon ${name}`);
-    const blocked = await run(primary, `drain ${primary.name}`);
+    for (const { name } of others) await ok(primary, `node cordon ${name}`);
+    const blocked = await run(primary, `node drain ${primary.name}`);
     assert.equal(blocked.code, 1);
     assert.match(blocked.text, /Cannot drain .*shop_pg: this volume stays, because no other node/);
     const [cordoned, next] = others;
-    await ok(primary, `uncordon ${next.name}`);
-    const drained = await ok(cordoned, `drain ${primary.name}`);
+    await ok(primary, `node uncordon ${next.name}`);
+    const drained = await ok(cordoned, `node drain ${primary.name}`);
     assert.match(drained, new RegExp(`shop_pg moved ${next.name}`));
     assert.match(drained, /its copy on another node will take over/);
     assert.deepEqual([valueOn(primary).holderName, shop.inSync(primary).length], [next.name, 3]);
-    await ok(primary, `drain ${primary.name}`);
+    await ok(primary, `node drain ${primary.name}`);
 
     // A deployment moves the volume again if its new primary may not run the service.
-    await ok(shop.nodes[0], `uncordon ${cordoned.name}`);
-    await ok(shop.nodes[0], `cordon ${next.name}`);
+    await ok(shop.nodes[0], `node uncordon ${cordoned.name}`);
+    await ok(shop.nodes[0], `node cordon ${next.name}`);
     await shop.deploy();
     await until("it runs on the remaining node", () => shop.runsOn(cordoned));
     await shop.untilProtected();
     assert.deepEqual([minCopiesOf(valueOn(cordoned)), shop.rows(cordoned)], [2, ["last", "saved"]]);
-    for (const { name } of [primary, next]) await ok(primary, `uncordon ${name}`);
+    for (const { name } of [primary, next]) await ok(primary, `node uncordon ${name}`);
   });
 
   await step("a deleted volume is restored although no other node has room", async () => {
@@ -168,7 +168,10 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
     await ok(primary, "down shop");
     await ok(primary, `volume remove ${VOLUME}`);
     for (const node of others) shop.blocksOf(node).lacking = "no room";
-    assert.match(await ok(primary, "restore shop --yes"), /had been deleted.*warning: .*LOWERED from 2 to 1/);
+    assert.match(
+      await ok(primary, "backup restore shop --yes"),
+      /had been deleted.*warning: .*LOWERED from 2 to 1/,
+    );
     assert.deepEqual([minCopiesOf(valueOn(primary)), shop.rows(primary)], [1, ["last", "saved"]]);
   });
 });

@@ -178,7 +178,7 @@ export class Lab implements AsyncDisposable {
   async declareLost(via: number, node: string, isNeeded?: () => Promise<boolean>): Promise<void> {
     const text = await this.machines.insist(via, ["node", "lost", node, "--yes"], isNeeded);
     this.#log(text.trim().replaceAll("\n", "; "));
-    await this.machines.insist(via, ["members", "confirm", node]);
+    await this.machines.insist(via, ["node", "confirm", node]);
   }
 
   /** Returns each node's view of the cluster, and the running copies of each workload. */

@@ -221,7 +221,10 @@ export class Machines implements AsyncDisposable {
 
   /** Installs a machine with a join token of the node `via`. */
   async join(node: number, via: number): Promise<void> {
-    await this.install(node, JSON.parse(await this.insist(via, ["join-token", "create", "--json"])).join);
+    await this.install(
+      node,
+      JSON.parse(await this.insist(via, ["node", "join-token", "create", "--json"])).join,
+    );
   }
 
   /** Destroys a machine with its disk. */

@@ -342,7 +342,7 @@ async function fullDuringCordon(stage: Stage, { holder, voter, all }: Cast): Pro
     write(stage, { via: voter, file: `new-${Date.now()}`, mebibytes: 4 }),
     setTimeout(LONG_MS),
   ]);
-  for (const node of all) await stage.machines.insist(voter, ["uncordon", nodeName(node)]);
+  for (const node of all) await stage.machines.insist(voter, ["node", "uncordon", nodeName(node)]);
   stage.lab.cordoned.clear();
   await stage.expectAnswers();
 }
@@ -368,8 +368,8 @@ async function reinstall(stage: Stage, { holder, voter: via, random }: Cast): Pr
   const { machines, lab } = stage, name = nodeName(holder);
   const [isRevokedFirst, isDeclaredLost] = [random.float() < 0.5, random.float() < 0.3];
   const revoke = async () => {
-    await machines.insist(via, ["members", "revoke", name]);
-    await machines.insist(via, ["members", "confirm", name]); // it may have loaded the image last
+    await machines.insist(via, ["node", "revoke", name]);
+    await machines.insist(via, ["node", "confirm", name]); // it may have loaded the image last
     stage.reporter.log(`${name} is revoked`);
   };
   lab.destroyed = name;

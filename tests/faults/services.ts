@@ -336,7 +336,7 @@ export class Services implements AsyncDisposable {
       service.listedVolumes = service.select(listed);
       service.holders.clear();
       if (history.restoredAsOfMs !== undefined) {
-        await this.#machines.insist(node, ["acknowledge", name]);
+        await this.#machines.insist(node, ["backup", "acknowledge", name]);
         history.restoredAsOfMs = undefined;
       }
       if (name !== "postgres" && service.listedVolumes.some(({ backups }) => !backups?.length)) {
@@ -358,7 +358,7 @@ export class Services implements AsyncDisposable {
       await Deno.writeTextFile(`${this.#dir}/${name}-history.json`, JSON.stringify(history));
     }
     const commands = [
-      ["members"],
+      ["node", "list"],
       ["list", "--json"],
       ["volume", "list"],
       ...this.#all.map(({ name }) => ["apps", name]),
@@ -404,10 +404,16 @@ export class Services implements AsyncDisposable {
     { name, history }: Service,
     { via, isOlder }: { via: number; isOlder: boolean },
   ): Promise<string> {
-    const { code, out } = await this.#machines.cli(via, ["backups", name, "--json"]);
+    const { code, out } = await this.#machines.cli(via, ["backup", "list", name, "--json"]);
     const at: string | undefined = code === 0 && isOlder ? JSON.parse(out).at(-2)?.at : undefined;
     history.restores.push({ beganMs: Date.now() });
-    const outcome = await this.#run(via, ["restore", name, "--yes", ...at === undefined ? [] : ["--at", at]]);
+    const outcome = await this.#run(via, [
+      "backup",
+      "restore",
+      name,
+      "--yes",
+      ...at === undefined ? [] : ["--at", at],
+    ]);
     // Another restore may replace the announcement at once.
     await this.#list(via);
     return outcome;

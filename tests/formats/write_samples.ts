@@ -42,8 +42,8 @@ const token = await cli("token create pipeline --role operate --scope shop");
 await deployPages();
 await shop.commit(holder, "first row");
 await clientOf(n1, AppService).backup({ application: "shop" });
-await cli(`offsite set ${target} --keep 12`);
-await cli("offsite backup");
+await cli(`backup offsite set ${target} --keep 12`);
+await cli("backup offsite backup");
 await untilRecordsAgree(shop.nodes);
 
 await markDataFormat(n1.dataDir, FORMATS.data);

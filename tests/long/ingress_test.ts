@@ -211,7 +211,7 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     await isWhole(agents);
     assert.equal(await holderAmong(agents), n1);
     assert.match(
-      await n1.ok("members"),
+      await n1.ok("node", "list"),
       new RegExp(`^n1\\* .* 10.77.0.1:7946 +alive +${IPV4},${IPV6},command `, "m"),
     );
     await recordsAre(agents);
@@ -259,14 +259,14 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
         .match(/:[78] .*ESTABLISHED/g) ?? [];
     };
     assert.equal((await serverEnds()).length, 2);
-    await n1.ok("cordon", "n1");
+    await n1.ok("node", "cordon", "n1");
     assert.equal(await has(n1), false);
     for (const connection of idle) await connection.isReset();
     await until("the servers have closed their ends", async () => (await serverEnds()).length === 0);
     const holder = await holderAmong(agents);
     assert.equal(await echo(client, `UDP:[${IPV6}]:7`), "hi", "the first datagram to the new holder");
     await recordsAre(others(n1));
-    await n1.ok("uncordon", "n1");
+    await n1.ok("node", "uncordon", "n1");
     await recordsAre(agents);
     assert.equal(await holderAmong(agents), holder);
   });

@@ -160,8 +160,8 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
   await step(t, "the drain of two nodes at once", async () => {
     const [{ node }] = await replicas(n1, "kv/client");
     const others = cluster.agents.filter(({ name }) => name !== node);
-    for (const { name } of others) await n1.ok("cordon", name);
-    await keepsQuorum(() => Promise.all(others.map((agent) => run(agent, ["drain", agent.name]))));
+    for (const { name } of others) await n1.ok("node", "cordon", name);
+    await keepsQuorum(() => Promise.all(others.map((agent) => run(agent, ["node", "drain", agent.name]))));
     assert.deepEqual(nodesOf(await members()), [node, node, node]);
   });
 });

@@ -330,7 +330,7 @@ export class Owner {
     this.options.log(`# ${name} loses its power`);
     await this.cluster.withoutPower(dead, async () => {
       await this.#untilListed(
-        "members",
+        "node list",
         (members: { name: string; status: string }[]) =>
           members.some((each) => each.name === name && each.status === "failed"),
       );

@@ -18,8 +18,8 @@ Deno.test("a text names volumes by their paths, unless the user needs the name",
     "/data of shop/db, /data of shop/db.2 and /srv/a.",
   );
   assert.equal(
-    shown('run "hypercore acknowledge shop.srv--node shop.db..data--1" for shop.db..data--1'),
-    'run "hypercore acknowledge /srv shop.db..data--1" for /data of shop/db',
+    shown('run "hypercore backup acknowledge shop.srv--node shop.db..data--1" for shop.db..data--1'),
+    'run "hypercore backup acknowledge /srv shop.db..data--1" for /data of shop/db',
   );
   for (
     const text of ["kept in shop.db..data--1.20260101-120000", "shop.example.org", "shop.db..data--1:/a"]

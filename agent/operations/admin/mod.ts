@@ -163,7 +163,7 @@ function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
   });
 }
 
-/** Returns the facts about this node that `hypercore info` shows, such as its name, version and capacity. */
+/** Returns the facts about this node that `hypercore node info` shows, such as its name, version and capacity. */
 async function nodeInfo(
   options: AdminOptions,
   { triesContainer }: { triesContainer: boolean },

@@ -1,5 +1,5 @@
 /**
- * Access to individual files and directories in backups, on nodes or offsite, for `hypercore backups
+ * Access to individual files and directories in backups, on nodes or offsite, for `hypercore backup list
  * SOURCE:/PATH` and `hypercore cp --at`. volume_path.ts finds the volume that contains a path, and
  * snapshot_files.ts streams the files from restic to the client.
  */

@@ -100,7 +100,9 @@ Deno.test("credentials are limited in size and kind, and are never repeated", as
   refuses({ url: "sftp:ann@nas:/a", credentials: {} }, /it needs --ssh-key FILE/);
   const files = { bad: "# comment\nthe-secret\n" };
   const lines = [["rest:https://ann:the-secret@example.com/"], [S3.url, "--credentials", "bad"]];
-  const results = await Promise.all(lines.map((args) => runCli(["offsite", "set", ...args], { files })));
+  const results = await Promise.all(
+    lines.map((args) => runCli(["backup", "offsite", "set", ...args], { files })),
+  );
   assert.deepEqual(results.map(({ code, err }) => [code, err.includes("the-secret")]), [[2, false], [
     2,
     false,

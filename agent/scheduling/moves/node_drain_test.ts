@@ -71,6 +71,14 @@ Deno.test("a drain finishes after its client has gone, and does not tell that cl
   assert.deepEqual([drain.node.ids, drain.node.drain, drain.pending()], [[], undefined, undefined]);
 });
 
+Deno.test("each step says that the drain is stored, which a client of 0.5.0 relies on", async () => {
+  using time = new FakeTime();
+  await using drain = scene(["placing", "started", "moved"]);
+  const steps = drain.request();
+  await time.tick(HOUR_MS);
+  assert.deepEqual((await steps).map(({ isStored }) => isStored), [true, true, true]);
+});
+
 Deno.test("a restarted agent reports its stored drain, and resumes it", async () => {
   using time = new FakeTime();
   await using drain = scene(["moved"], {});

@@ -110,7 +110,7 @@ export function withHome(
     // whichever node runs the service.
     if (mount.home === "") return each;
     // The name of the node on which the mount's data was left behind, for messages. Say "the former NAME" if
-    // the new home node is a different machine with the same name, as can happen after `hypercore recover`.
+    // the new home node is a different machine with the same name, as can happen after `hypercore backup recover`.
     const node = mount.home === to.node && home !== undefined && home.nodeId !== to.nodeId
       ? `the former ${to.node}`
       : mount.home;

@@ -19,7 +19,7 @@ const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]
 };
 
 /**
- * Throws {@linkcode UsageError} if `backup WORD` could mean either `subcommand` or, as in version 0.4.0, a
+ * Throws {@linkcode UsageError} if `backup WORD` could mean either `subcommand` or a
  * backup of the application WORD. Call this before the subcommand's arguments are parsed. It queries the
  * agent only if no argument follows WORD.
  */

@@ -52,7 +52,6 @@ Deno.test("the unambiguous spellings work with an application named restore", as
     "backup shop": "back up shop",
     "backup restore shop": "restore shop",
     "backup restore restore": "restore restore",
-    "-p shop restore": "restore shop",
   };
   for (const [line, call] of Object.entries(expected)) {
     assert.deepEqual((await run(line, { other: "restore" })).calls, [call], line);
@@ -68,4 +67,10 @@ Deno.test("backup restore takes the project only if no application is named rest
 Deno.test("the flags of backup reach the commands two levels below it", async () => {
   const { err } = await runCli(["backup", "--api", "127.0.0.1:1", "offsite", "status"]);
   assert.match(err, /127\.0\.0\.1:1\b/);
+});
+
+Deno.test("flags before a subcommand apply to it", async () => {
+  await using api = await serveFakeApi({ apps: { listBackups: () => ({}) } });
+  const { code, out } = await runCli(["backup", "--api", api.address, "--json", "list", "shop"]);
+  assert.deepEqual([code, JSON.parse(out)], [0, []]);
 });

@@ -68,7 +68,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   return exitCode.ok;
 }
 
-/** Runs `hypercore backups APP`. Prints the application's restore points, oldest first. */
+/** Runs `hypercore backup list APP`. Prints the application's restore points, oldest first. */
 export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const { moments, unreachable, offsite, coveredFolders } = await restorePoints(application, {
@@ -100,7 +100,7 @@ const RENAMED_PATH_ADVICE =
   'If a mounted path was added or renamed after this backup, do not create it. Run "hypercore up" to deploy the restored Compose file.';
 
 /**
- * Runs `hypercore restore APP`. Also fails if the data was restored, but a path is unreadable or a service
+ * Runs `hypercore backup restore APP`. Also fails if the data was restored, but a path is unreadable or a service
  * does not become ready.
  */
 export async function restore(
@@ -213,7 +213,7 @@ function restorePoints(application: string, context: { action: string; options: 
 }
 
 /**
- * Runs `hypercore acknowledge APP`. Dismisses the notices about restored volumes, and prints the names of
+ * Runs `hypercore backup acknowledge APP`. Dismisses the notices about restored volumes, and prints the names of
  * these volumes.
  */
 export async function acknowledge(given: string | undefined, options: Options, io: Io): Promise<number> {

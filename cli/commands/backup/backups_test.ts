@@ -13,10 +13,10 @@ Deno.test("backup prints the time and the directories that it lacks, and backups
   assert.deepEqual([made.code, made.out], [0, `${AT}: shop_db, shop_files on n2\n`]);
   assert.match(made.err, /\/srv\/x is a bind mount from a node, and is not backed up/);
   assert.match(
-    (await against({ apps }, ["backups", "shop"])).out,
+    (await against({ apps }, ["backup", "list", "shop"])).out,
     /\n2026-01-31T12:00:00.000Z .* n2 +shop_db, shop_files\n$/,
   );
-  const listed = await against({ apps }, ["backups", "shop", "--json"]);
+  const listed = await against({ apps }, ["backup", "list", "shop", "--json"]);
   assert.deepEqual(JSON.parse(listed.out), [{ at: AT, volumes: moment.volumes, nodes: ["n2"] }]);
   assert.deepEqual([listed.code, listed.err], [0, "warning: restore points may be missing: n3 is down\n"]);
 });
@@ -44,7 +44,7 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
       request: { atMs: bigint },
     ) => (asked.push(request.atMs), { atMs, volumes, unchanged: ["shop_new"], problems }),
   };
-  const restored = await against({ apps }, ["restore", "shop", "--at", AT]);
+  const restored = await against({ apps }, ["backup", "restore", "shop", "--at", AT]);
   assert.equal(restored.code, 0);
   assert.deepEqual(restored.out.trimEnd().split("\n"), [
     "shop_db on n1 is restored; the replaced data is kept as shop_db-20260201-080000",
@@ -52,12 +52,12 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
     `shop is restored as of ${AT}; acknowledge with: hypercore backup acknowledge shop`,
   ]);
   problems.push("shop/db.1 is unhealthy");
-  const failed = await against({ apps }, ["restore", "shop"]);
+  const failed = await against({ apps }, ["backup", "restore", "shop"]);
   assert.equal(failed.code, 1);
   assert.match(failed.err, new RegExp(`^warning: everything written since ${AT} will be gone`, "m"));
   assert.match(failed.err, /\nThe volumes are restored, but shop\/db.1 is unhealthy\n$/);
   for (const time of ["tomorrow", "2", "2026-02-30", "2026-13-01T00:00:00Z"]) {
-    const refused = await against({ apps }, ["restore", "shop", "--at", time]);
+    const refused = await against({ apps }, ["backup", "restore", "shop", "--at", time]);
     assert.equal(refused.code, 2);
     assert.match(refused.err, /is not a time such as/);
   }
@@ -72,11 +72,13 @@ Deno.test("--at takes ages and yesterday, besides times", async () => {
   };
   for (const [time, minutes] of [["2h", 120], ["1h30m", 90], ["yesterday", 1_440], ["7d", 10_080]] as const) {
     const beforeMs = Date.now();
-    await against({ apps }, ["restore", "shop", "--at", time]);
+    await against({ apps }, ["backup", "restore", "shop", "--at", time]);
     const nowMs = asked.pop()! + minutes * 60_000;
     assert(beforeMs <= nowMs && nowMs <= Date.now(), time);
   }
-  for (const time of ["2026-01-31", AT, "latest"]) await against({ apps }, ["restore", "shop", "--at", time]);
+  for (const time of ["2026-01-31", AT, "latest"]) {
+    await against({ apps }, ["backup", "restore", "shop", "--at", time]);
+  }
   assert.deepEqual(asked, [Date.UTC(2026, 0, 31), Number(atMs), 0]);
 });
 
@@ -91,7 +93,15 @@ Deno.test("apps and the commands for backups show a managed directory by its pat
     acknowledge: () => ({ volumes: [volume] }),
     list: () => ({ applications: [{ name: "shop", services: [{ copies: { [volume]: "n1 in sync" } }] }] }),
   };
-  for (const line of ["backup shop", "backups shop", "restore shop --yes", "acknowledge shop", "apps"]) {
+  for (
+    const line of [
+      "backup shop",
+      "backup list shop",
+      "backup restore shop --yes",
+      "backup acknowledge shop",
+      "apps",
+    ]
+  ) {
     const { out } = await against({ apps }, line.split(" "));
     assert(out.includes(path) && !out.includes(volume), out);
     assert((await against({ apps }, [...line.split(" "), "--json"])).out.includes(volume));
@@ -107,10 +117,10 @@ Deno.test("restore asks if a restore point records no images, and --yes answers"
       return { atMs };
     },
   };
-  const asked = await against({ apps }, ["restore", "shop"]);
+  const asked = await against({ apps }, ["backup", "restore", "shop"]);
   assert.match(asked.err, /does not record which images[^]*no terminal to ask; --yes confirms it/);
   assert.deepEqual([asked.code, accepted], [2, []]);
-  const confirmed = await against({ apps }, ["restore", "shop", "--yes"]);
+  const confirmed = await against({ apps }, ["backup", "restore", "shop", "--yes"]);
   assert.match(confirmed.err, /does not record which images/);
   assert.deepEqual([confirmed.code, accepted], [0, [true]]);
 });
@@ -120,7 +130,7 @@ Deno.test("restore advises up if a service fails on a restored managed directory
     listBackups: () => ({ moments: [moment], coveredFolders: { shop_files: "/srv/shop" } }),
     restore: () => ({ atMs, problems: ["shop/web.1 is backing-off"] }),
   };
-  const { code, err } = await against({ apps }, ["restore", "shop", "--yes"]);
+  const { code, err } = await against({ apps }, ["backup", "restore", "shop", "--yes"]);
   assert.match(err, /backing-off\n.*do not create it\. Run "hypercore up"/);
   assert.equal(code, 1);
 });

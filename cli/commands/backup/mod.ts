@@ -22,13 +22,9 @@ export function addBackupCommands(program: Command, io: Io, finish: Finish): voi
       .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
   const backup = addCreateCommand(program, "backup") as unknown as Command;
   addCreateCommand(backup, "create");
-  addListCommand(backup, "list", { io, finish });
-  // Also register the `backup` subcommands as top-level commands, which they were in version 0.4.0.
-  addListCommand(program, "backups", { io, finish });
-  for (const parent of [backup, program]) {
-    addRestoreCommands(parent, io, finish);
-    addOffsiteCommands(parent, io, finish);
-  }
+  addListCommand(backup, io, finish);
+  addRestoreCommands(backup, io, finish);
+  addOffsiteCommands(backup, io, finish);
 }
 
 function appCommand(parent: Command, name: string) {
@@ -37,8 +33,8 @@ function appCommand(parent: Command, name: string) {
     .addOption(jsonOption());
 }
 
-function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }): void {
-  clientCommand(parent, name).description("list an application's backups, or the files in a backup")
+function addListCommand(parent: Command, io: Io, finish: Finish): void {
+  clientCommand(parent, "list").description("list an application's backups, or the files in a backup")
     .addArgument(argument(
       "[app]",
       "application name (default: the current project); or ./path or SERVICE:/path to list files",

@@ -157,7 +157,7 @@ ${line("cluster-base-url", join === undefined ? INSTALLED_BASE_URL : undefined, 
 ${line("data-dir", dataDir, DEFAULT_DATA_DIR)}
 ${line("data-mount", dataMount, "/mnt/large")}
 
-# Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
+# Cluster to join. "hypercore node join-token create" on one of its nodes prints TOKEN@ADDRESS.
 ${line("join", join, "TOKEN@10.0.0.1:7946")}
 
 # Address at which the other nodes reach this one. Only needed behind NAT.
@@ -191,7 +191,7 @@ TimeoutStartSec=300
 ExecStart=${unitCommand([executable, "agent"])}
 ExecReload=/bin/kill -HUP $MAINPID
 EnvironmentFile=-${SETTINGS_PATH}
-# Not after "hypercore leave", which ends the agent successfully.
+# Not after "hypercore node leave", which ends the agent successfully.
 Restart=on-failure
 # Nor on a node that was removed or revoked.
 RestartPreventExitStatus=78

@@ -6,7 +6,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAttributes, formatBytes } from "../../output/mod.ts";
 
-/** Runs `hypercore info`. Prints the state of the agent and its cluster. */
+/** Runs `hypercore node info`. Prints the state of the agent and its cluster. */
 export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const answer = await api.client(NodeService).info({})

@@ -127,14 +127,7 @@ Deno.test("keys rotate refuses an invalid key, and a cluster without encryption"
   }
 });
 
-Deno.test("flags before a subcommand apply to it", async () => {
-  await using api = await serveFakeApi({ admin: { revoke: () => ({ nodeId: "id-3" }) } });
-  const { code, out } = await runCli(["members", "--api", api.address, "--json", "revoke", "n3"]);
-  assert.equal(code, 0);
-  assert.equal(JSON.parse(out).nodeId, "id-3");
-});
-
-Deno.test("members revoke prints what the node wrote and could read, and whom it enrolled", async () => {
+Deno.test("node revoke prints what the node wrote and could read, and whom it enrolled", async () => {
   const answer = {
     nodeId: "id-3",
     exposed: [{ subject: "secret/x", remedy: "hypercore secret set x" }],
@@ -146,7 +139,7 @@ Deno.test("members revoke prints what the node wrote and could read, and whom it
     workloads: ["web"],
   };
   await using api = await serveFakeApi({ admin: { revoke: () => answer } });
-  const command = ["members", "revoke", "n3", "--api", api.address];
+  const command = ["node", "revoke", "n3", "--api", api.address];
   const { code, out, err } = await runCli(command);
   assert.equal(code, 0, err);
   assert.deepEqual(out.split("\n"), [

@@ -8,13 +8,7 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 /** Adds the command `node` with its subcommand `list`. Returns that command. */
 export function addNodeListing(program: Command, io: Io, finish: Finish): Command {
   const node = program.command("node").description("list, add, drain and remove the cluster's machines");
-  addListCommand(node, "list", { io, finish });
-  return node;
-}
-
-/** Adds the command that lists the nodes, under the given name. Returns that command. */
-export function addListCommand(parent: Command, name: string, { io, finish }: { io: Io; finish: Finish }) {
-  return clientCommand(parent, name).description("list the cluster's nodes")
+  clientCommand(node, "list").description("list the cluster's nodes")
     .addOption(jsonOption())
     .option("--status <status>", "only nodes with this status: alive, leaving, left or failed")
     .option("--detailed", "also show the nodes' tags")
@@ -22,4 +16,5 @@ export function addListCommand(parent: Command, name: string, { io, finish }: { 
       const { members } = await import("./members.ts");
       finish(await members(options, io));
     });
+  return node;
 }

@@ -20,7 +20,7 @@ import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { addAttestCommand, addIdentityCommands } from "../trust/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { addListCommand, addNodeListing } from "./listing.ts";
+import { addNodeListing } from "./listing.ts";
 
 /** Maximum value of `--timeout` in `hypercore gossip query`, in milliseconds. */
 const MAX_QUERY_MS = 600_000;
@@ -37,17 +37,12 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
 
   const node = addNodeListing(program, io, finish);
   addNodeCommands(node, io, finish);
-  // Also register the commands where version 0.4.0 had them: at the top level, and under `members` for
-  // revoked nodes.
-  for (const parent of [node, program]) {
-    addDrainCommands(parent, io, finish);
-    addMemberCommands(parent, io, finish);
-    addJoinTokenCommands(parent, io, finish);
-    addIdentityCommands(parent, io, finish);
-    addAttestCommand(parent, io, finish);
-  }
-  const members = addListCommand(program, "members", { io, finish });
-  for (const parent of [node, members]) addRevocationCommands(parent, io, finish);
+  addDrainCommands(node, io, finish);
+  addMemberCommands(node, io, finish);
+  addJoinTokenCommands(node, io, finish);
+  addIdentityCommands(node, io, finish);
+  addAttestCommand(node, io, finish);
+  addRevocationCommands(node, io, finish);
 }
 
 function addMemberCommands(parent: Command, io: Io, finish: Finish): void {

@@ -21,7 +21,7 @@ Deno.test("attest prints a node's statement and exits by its verification", asyn
       },
     },
   });
-  const attest = (...args: string[]) => runCli(["attest", ...args, "--api", api.address]);
+  const attest = (...args: string[]) => runCli(["node", "attest", ...args, "--api", api.address]);
   const good = await attest("n2");
   assert.equal(good.code, 0, good.err);
   assert.match(

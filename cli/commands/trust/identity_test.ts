@@ -11,7 +11,7 @@ Deno.test("identity rotate changes the key and keeps the id", async () => {
     identity: identityService(identity, { nodeName: "n1", onRotated() {} }),
   });
   const call = async (...args: string[]) => {
-    const { code, out, err } = await runCli(["identity", ...args, "--api", api.address]);
+    const { code, out, err } = await runCli(["node", "identity", ...args, "--api", api.address]);
     assert.equal(code, 0, err);
     return out;
   };
@@ -39,7 +39,8 @@ Deno.test("identity rotate changes the key and keeps the id", async () => {
 Deno.test("identity --offline shows and rotates the file, and never creates it", async () => {
   const dir = await Deno.makeTempDir();
   try {
-    const offline = (...args: string[]) => runCli(["identity", ...args, "--offline", "--data-dir", dir]);
+    const offline = (...args: string[]) =>
+      runCli(["node", "identity", ...args, "--offline", "--data-dir", dir]);
     for (const command of ["show", "rotate"]) {
       const { code, err } = await offline(command);
       assert.equal(code, 1);

@@ -135,7 +135,7 @@ Deno.test("info reports when workloads of failed nodes are rescheduled", async (
   ];
   for (const [respawn, respawnsAll, quorumMembers, quorumAlive, text] of table) {
     const node: FakeApi["node"] = { info: () => ({ respawn, respawnsAll, quorumMembers, quorumAlive }) };
-    assert.match((await against({ node }, ["info"])).out, text);
+    assert.match((await against({ node }, ["node", "info"])).out, text);
   }
 });
 

@@ -102,9 +102,9 @@ async function deploy(cluster: LiveCluster, isMirrored: boolean): Promise<string
   }));
   const volumes = isMirrored ? each(() => ({ "x-hypercore": { copies: 2, min_copies: 1 } })) : {};
   await Deno.writeTextFile(file, JSON.stringify({ services, volumes }));
-  for (const node of ["n1", "n2"]) await via.ok("cordon", node);
+  for (const node of ["n1", "n2"]) await via.ok("node", "cordon", node);
   await via.ok("deploy", "--no-in-place", "-f", file, "-p", project);
-  for (const node of ["n1", "n2"]) await via.ok("uncordon", node);
+  for (const node of ["n1", "n2"]) await via.ok("node", "uncordon", node);
   await cluster.until(
     "all copies are in sync",
     async () =>

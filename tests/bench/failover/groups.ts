@@ -33,7 +33,7 @@ export async function groupsBench(): Promise<string> {
   });
   const facts = machineFacts(), [via, ...others] = cluster.agents;
   for (const agent of others) await agent.load(busyboxImage(), BENCH_IMAGE);
-  await via.ok("cordon", via.name);
+  await via.ok("node", "cordon", via.name);
   const one = await Site.deploy(cluster, 1);
   const move = await sample(() => one.move());
   const failover = await sample(() => one.failOver());

@@ -26,7 +26,7 @@ export async function takeoverBench(): Promise<string> {
   const [via, ...others] = cluster.agents, image = await postgresImage();
   for (const agent of others) await agent.load(image, IMAGE);
   // So it runs nothing, and gets only the third copy.
-  await via.ok("cordon", via.name);
+  await via.ok("node", "cordon", via.name);
   const { id } = JSON.parse(await via.ok(...SPAWN, "--volume", `pg:${DATA}`));
   const until: LiveCluster["until"] = (what, holds) => cluster.until(what, holds, { isUrgent: true });
   const commit = () =>
@@ -61,9 +61,9 @@ export async function takeoverBench(): Promise<string> {
     await inSync();
     await timed("`move`, until a commit", move());
     const [primary, mirror] = await inSync();
-    await via.ok("cordon", mirror.name);
+    await via.ok("node", "cordon", mirror.name);
     const stateless = await via.spawn("--image-ref", IMAGE, ...IDLE);
-    await via.ok("uncordon", mirror.name);
+    await via.ok("node", "uncordon", mirror.name);
     await until(
       "both can fail over",
       async () => (await via.cli(["check", "--all", stateless])).out.includes("automatically"),

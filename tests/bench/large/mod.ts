@@ -95,9 +95,10 @@ async function copies(site: Site): Promise<Figures> {
 async function outages(site: Site): Promise<Figures> {
   await site.untilInSync(2);
   await using clients = site.startClients();
-  const during = (command: string) => clients.waitDuring(() => site.command(command, "site"));
+  const during = (...command: string[]) => clients.waitDuring(() => site.command(...command, "site"));
   const control = await clients.waitDuring(() => delay(SETTLE_MS));
-  const backup = await during("backup"), restart = await during("restart"), restore = await during("restore");
+  const backup = await during("backup"), restart = await during("restart");
+  const restore = await during("backup", "restore");
   return {
     "longest wait of a commit with nothing under way, s": control.whole,
     [BACKUP]: backup.whole,

@@ -90,7 +90,7 @@ export class Site extends MirroredNodes {
     first.flags = [...first.flags, "--tag", "copies=no"];
     await first.run();
     await this.formed();
-    await this.command("cordon", first.name);
+    await this.command("node", "cordon", first.name);
     for (const agent of others) await agent.load(image, IMAGE);
     const settings = ["wal_level=minimal", "max_wal_senders=0", "max_wal_size=128MB", "autovacuum=off"];
     const db = {

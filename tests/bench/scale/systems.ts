@@ -169,7 +169,7 @@ export class Hypercore extends System {
 
   async #createToken(): Promise<string> {
     return JSON.parse(
-      await this.command("join-token", "create", "--uses", `${this.lan.hosts.length}`, "--json"),
+      await this.command("node", "join-token", "create", "--uses", `${this.lan.hosts.length}`, "--json"),
     ).join;
   }
 

@@ -54,9 +54,9 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     "an agent that joins without a valid token exits with 1 and one error",
     async () => {
       const key = (await n1.ok("gossip", "keys", "show")).split(" ")[0];
-      const { id, join } = JSON.parse(await n1.ok("join-token", "create", "--ttl", "10m", "--json"));
-      assert.match(await n1.ok("join-token", "list"), new RegExp(`^${id} +0/1 `, "m"));
-      assert.equal(await n1.ok("join-token", "remove", id), `${id}\n`);
+      const { id, join } = JSON.parse(await n1.ok("node", "join-token", "create", "--ttl", "10m", "--json"));
+      assert.match(await n1.ok("node", "join-token", "list"), new RegExp(`^${id} +0/1 `, "m"));
+      assert.equal(await n1.ok("node", "join-token", "remove", id), `${id}\n`);
       const attempts: [string[], RegExp][] = [
         [
           ["--join", TestLan.address(0)],
@@ -88,7 +88,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
    * independently.
    */
   const facts = async () => {
-    const members: ListedMember[] = JSON.parse(await n1.ok("members", "--json"));
+    const members: ListedMember[] = JSON.parse(await n1.ok("node", "list", "--json"));
     const rings = await Promise.all(
       [n1, n2].map(async (agent) => await agent.ok("gossip", "keys", "show", "--json")),
     );
@@ -163,7 +163,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.equal((await memberOf(n1, "n3"))?.status, "failed");
     await refuses(n1, [
       ...["cordon", "drain"].map((verb) => ({
-        args: [verb, "n3", "--json"],
+        args: ["node", verb, "n3", "--json"],
         code: 1 as const,
         err: /: Cannot reach node "n3": connection refused$/m,
       })),
@@ -328,7 +328,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         err: /Cannot find node "nobody": no member has this name/,
       },
       {
-        args: ["members", "--status", "gone"],
+        args: ["node", "list", "--status", "gone"],
         code: 2,
         err: /--status: "gone" is not one of alive, leaving, /,
       },
@@ -338,7 +338,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.deepEqual(acked.toSorted(), ["n1", "n2", "n3"]);
     assert.deepEqual(missing, []);
     await until("n2 knows what n3 runs", async () => (await n2.list()).length === 1);
-    const info = JSON.parse(await n2.ok("info", "--json"));
+    const info = JSON.parse(await n2.ok("node", "info", "--json"));
     assert.equal(info.node, "n2");
     assert.equal(info.nodeId, ids[1]);
     assert.equal(info.gossipAddress, `${TestLan.address(1)}:7946`);
@@ -347,8 +347,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.equal(info.clusterWorkloads, 1);
     assert.match(await n1.ok("gossip", "rtt", "n2", "n3"), /^n2 and n3: \d+\.\d{3} ms$/m);
     assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 live members responded$/m);
-    assert.match(await n2.ok("info"), /^gossip +10\.77\.0\.2:7946, encrypted$/m);
-    assert.match(await n2.ok("members"), /^n2\* /m);
+    assert.match(await n2.ok("node", "info"), /^gossip +10\.77\.0\.2:7946, encrypted$/m);
+    assert.match(await n2.ok("node", "list"), /^n2\* /m);
   });
 
   await step(
@@ -412,18 +412,26 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       const nobody = `${TestLan.address(0)}:1`;
       await refuses(n4, [
         {
-          args: ["join", token],
+          args: ["node", "join", token],
           code: 2,
           err: /a running agent cannot take a key or join token; give only the address/,
         },
-        { args: ["join", nobody, "--json"], code: 1, err: new RegExp(`Cannot join "${nobody}": .*refused`) },
-        { args: ["join", "10.77.0.1:0"], code: 2, err: /"10\.77\.0\.1:0" has a port outside 1 to 65535/ },
-        { args: ["join", "no host"], code: 2, err: /"no host" is not an address to join/ },
+        {
+          args: ["node", "join", nobody, "--json"],
+          code: 1,
+          err: new RegExp(`Cannot join "${nobody}": .*refused`),
+        },
+        {
+          args: ["node", "join", "10.77.0.1:0"],
+          code: 2,
+          err: /"10\.77\.0\.1:0" has a port outside 1 to 65535/,
+        },
+        { args: ["node", "join", "no host"], code: 2, err: /"no host" is not an address to join/ },
       ], async () => await aliveNames(n4));
-      assert.deepEqual(JSON.parse(await n4.ok("join", TestLan.address(0), "--json")), { joined: 1 });
+      assert.deepEqual(JSON.parse(await n4.ok("node", "join", TestLan.address(0), "--json")), { joined: 1 });
       await isWhole([...agents, n4]);
       await until("the stream tells it", () => stream.shows({ kind: "member", node: "n4", what: "joined" }));
-      assert.deepEqual(JSON.parse(await n4.ok("leave", "--json")), { left: true });
+      assert.deepEqual(JSON.parse(await n4.ok("node", "leave", "--json")), { left: true });
       await n4.ended();
       await until("the stream tells it", () => stream.shows({ kind: "member", node: "n4", what: "left" }));
       await isWhole(agents);
@@ -432,18 +440,18 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
 
   await step(
     test,
-    "members revoke excludes a node for good",
+    "node revoke excludes a node for good",
     async () => {
       const n4 = await prepare(3, "--join", await joinAddress(n2));
       await n4.run();
       await isWhole([...agents, n4]);
       const { id: nodeId } = (await memberOf(n1, "n4"))!;
       // An earlier member had the same name.
-      const ambiguous = await n1.cli(["members", "revoke", "n4"]);
+      const ambiguous = await n1.cli(["node", "revoke", "n4"]);
       assert.equal(ambiguous.code, 1);
       assert.match(ambiguous.err, new RegExp(`"n4": it could be any of .*${nodeId}.*; give the id$`, "m"));
       await isWhole([...agents, n4]);
-      assert.deepEqual(JSON.parse(await n1.ok("members", "revoke", nodeId, "--json")), {
+      assert.deepEqual(JSON.parse(await n1.ok("node", "revoke", nodeId, "--json")), {
         nodeId,
         missing: [],
         exposed: [],
@@ -462,7 +470,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
   );
 
   await step(test, "leave ends an agent, and its containers keep running", async () => {
-    assert.match(await n3.ok("leave"), /left the cluster; the agent exits/);
+    assert.match(await n3.ok("node", "leave"), /left the cluster; the agent exits/);
     await n3.ended();
     assert.deepEqual(await n3.proxyPids(), []);
     assert.equal(await goneAs(n1, "n3"), "left");

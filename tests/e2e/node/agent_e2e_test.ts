@@ -96,7 +96,7 @@ Deno.test("root in a workload is the node's only on request", async (t) => {
   assert.equal(await breakOut(host), "0\nof 0\nof 1000\nsignals\n");
   assert.equal(await Deno.readTextFile(`${files}/0`), "changed\n");
 
-  assert.match(await agent.ok("info"), /^userns +on$/m);
+  assert.match(await agent.ok("node", "info"), /^userns +on$/m);
   await until("the data format is 4", async () => await readDataFormat(agent.dataDir) === "4");
 
   await t.step("the agent prints only its log and shuts down gracefully on SIGTERM", async () => {
@@ -112,7 +112,7 @@ Deno.test("root in a workload is the node's only on request", async (t) => {
   await agent.run();
   assert(await userOf(own) >= 524_288, "running workloads do not change");
   assert.equal(await userOf(await api.spawn()), 0);
-  assert.match(await agent.ok("info"), /^userns +OFF, .*: turned off by --userns host$/m);
+  assert.match(await agent.ok("node", "info"), /^userns +OFF, .*: turned off by --userns host$/m);
 });
 
 Deno.test("a completed job keeps its log and is not restarted by the next agent", async () => {

@@ -1,4 +1,4 @@
-// What `list --json` and `members --json` print, by calls of the API. Tests poll with these, because each start of the
+// What `list --json` and `node list --json` print, by calls of the API. Tests poll with these, because each start of the
 // command line takes half a second of CPU time.
 import { type DescMessage, fromJson, type MessageShape } from "@bufbuild/protobuf";
 import { memberJson, workloadsJson } from "../../../cli/output/json.ts";
@@ -6,7 +6,7 @@ import { NodesStateResponseSchema } from "../../../proto/gen/cluster/services/ap
 import { MembersResponseSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { LiveAgent } from "./live_agent.ts";
 
-/** A member in the output of `members --json`. */
+/** A member in the output of `node list --json`. */
 export type ListedMember = ReturnType<typeof memberJson>;
 
 /** Returns the cluster's workloads as an agent lists them. */

@@ -129,7 +129,7 @@ export class LiveCluster implements AsyncDisposable {
 
 /** Creates a join token on an agent. Returns the value of `--join` for other agents. */
 export async function joinAddress(agent: LiveAgent, { uses = 1 } = {}): Promise<string> {
-  return JSON.parse(await agent.ok("join-token", "create", "--uses", `${uses}`, "--json")).join;
+  return JSON.parse(await agent.ok("node", "join-token", "create", "--uses", `${uses}`, "--json")).join;
 }
 
 /** Waits until each of these agents sees exactly them as alive. */
@@ -147,7 +147,7 @@ export async function memberOf(agent: LiveAgent, name: string): Promise<ListedMe
   return (await listedMembers(agent)).find((member) => member.name === name);
 }
 
-/** Reports whether Serf on an agent has declared a member failed. `members` can say so earlier, but `gossip rtt` does not. */
+/** Reports whether Serf on an agent has declared a member failed. `node list` can say so earlier, but `gossip rtt` does not. */
 export async function hasFailedInGossip(agent: LiveAgent, name: string): Promise<boolean> {
   const { text } = await agent.call("hypercore.v1.ClusterAdminService/Rtt", { from: name });
   return text.includes(" is failed");

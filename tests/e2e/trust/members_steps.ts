@@ -12,7 +12,7 @@ export const steps: Steps = async (test, trust) => {
   await n4.run();
   await cluster.isWhole([...agents, n4]);
   const client = clientWith((await n4.ok("token", "create", "members-ci", "--role", "read")).trim());
-  const isAccepted = async () => (await client.cli(n2, "info")).code === 0;
+  const isAccepted = async () => (await client.cli(n2, "node", "info")).code === 0;
   const reachesNeighbor = async () => /^Hello/.test(await n4.page(neighbor));
 
   await test.step("a member can do everything, and the audit log of another node names it", async () => {
@@ -32,7 +32,7 @@ export const steps: Steps = async (test, trust) => {
     const hasTunnel = () =>
       n4.host.run("busybox", "ping", "-c1", "-W1", gateway).then(() => true, () => false);
     await cluster.until("its tunnel works", hasTunnel);
-    const printed = await n1.ok("members", "revoke", n4.name);
+    const printed = await n1.ok("node", "revoke", n4.name);
     await cluster.until("its tunnel leads nowhere", async () => !await hasTunnel());
     assert.match(
       printed,
@@ -44,10 +44,13 @@ export const steps: Steps = async (test, trust) => {
       /^Hello/,
     );
     assert.notEqual((await n4.cli(["exec", neighbor, "true"])).code, 0);
-    assert.match((await client.cli(n2, "info")).err, /quarantined, because a revoked node created it/);
+    assert.match(
+      (await client.cli(n2, "node", "info")).err,
+      /quarantined, because a revoked node created it/,
+    );
     for (const agent of agents) assert.match(await agent.page(neighbor), /^Hello/);
-    assert.match(await n2.ok("members", "review"), /^members-n4 +api-token\/members-ci +quarantined/m);
-    await n1.ok("members", "confirm", n4.name);
+    assert.match(await n2.ok("node", "review"), /^members-n4 +api-token\/members-ci +quarantined/m);
+    await n1.ok("node", "confirm", n4.name);
     await cluster.until("its token is accepted again", isAccepted);
     await n1.ok("token", "remove", "members-ci");
     await cluster.isWhole();

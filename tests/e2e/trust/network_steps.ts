@@ -57,7 +57,7 @@ export const steps: Steps = async (test, trust) => {
     const file = `${agent.dir}/packets`;
     {
       await using _ = await cluster.lan.capture(file);
-      assert.match((await client.cli(n1, "info", "--api", `${address}:8000`)).out, /remote/);
+      assert.match((await client.cli(n1, "node", "info", "--api", `${address}:8000`)).out, /remote/);
       await n1.curl(`http://${address}:8000/not-encrypted`);
       await until(
         "the listener has read a request",
@@ -94,7 +94,7 @@ export const steps: Steps = async (test, trust) => {
         });
       await reveal("/before");
       await until("it has the token", () => seen.includes(bearer));
-      const { code, err } = await client.cli(n1, "info", "--api", `${address}:8443`);
+      const { code, err } = await client.cli(n1, "node", "info", "--api", `${address}:8443`);
       assert.deepEqual([code, /certificate/.test(err)], [1, true], err);
       await reveal("/after");
       // Only the command line speaks HTTP/2.

@@ -26,9 +26,9 @@ export const steps: Steps = async (test, trust) => {
       );
     }));
     assert.deepEqual(open.flat().sort(), ["n1", "n1", "n2", "n2", "n3", "n3"].map((name) => `${name} false`));
-    // Runs `hypercore attest` and returns the verified statement.
+    // Runs `hypercore node attest` and returns the verified statement.
     const attested = async (...args: string[]) => {
-      const answer = JSON.parse(await n1.ok("attest", ...args, "--json"));
+      const answer = JSON.parse(await n1.ok("node", "attest", ...args, "--json"));
       assert.equal(answer.verified, true);
       return answer.statement;
     };
@@ -37,7 +37,7 @@ export const steps: Steps = async (test, trust) => {
     const { workload, status, image_digest } = await attested("--workload", id);
     assert.deepEqual([workload, status], [id, "running"]);
     assert.match(image_digest, /^sha256:/);
-    const elsewhere = await n1.cli(["attest", "n3", "--workload", id]);
+    const elsewhere = await n1.cli(["node", "attest", "n3", "--workload", id]);
     assert.equal(elsewhere.code, 1);
     assert.match(elsewhere.out, /REFUSED: it refused: .*does not run here/);
     await until("every node's beacon is here, with what its machine can do", async () => {
@@ -56,10 +56,10 @@ export const steps: Steps = async (test, trust) => {
 
   await test.step("info shows which node runs with --allow-original-nodes", async () => {
     assert.match(
-      await n3.ok("info"),
+      await n3.ok("node", "info"),
       /^access +EVERYONE who takes part in gossip can start and stop workloads$/m,
     );
-    assert.doesNotMatch(await n1.ok("info"), /^access /m);
+    assert.doesNotMatch(await n1.ok("node", "info"), /^access /m);
   });
 
   await test.step("root on a node has the cluster's keys, but not the keys of other nodes", async () => {

@@ -8,9 +8,10 @@ export const steps: Steps = async (test, trust) => {
     const roles = ["read", "operate", "admin"];
     const clients = await Promise.all(roles.map((role) => trust.client(role, "--role", role)));
     const commands = [
-      [["list"], ["inspect", id], ["members"], ["stats", "--no-stream"], ["beacon"], ["settings"]],
+      [["list"], ["inspect", id], ["node", "list"], ["stats", "--no-stream"], ["beacon"], ["settings"]],
       [["logs", id], ["exec", id, "true"], ["spawn", "--image", IMAGE, "--dry-run"]],
-      [["gossip", "keys", "show"], ["uncordon", "n2"], ["audit"], ["settings", "unset", "hsts"], [
+      [["gossip", "keys", "show"], ["node", "uncordon", "n2"], ["audit"], ["settings", "unset", "hsts"], [
+        "node",
         "join-token",
         "create",
       ], [

@@ -12,7 +12,7 @@ export const steps: Steps = async (test, trust) => {
     const refusals: [string[], RegExp][] = [
       [["logs", id], /Cannot find workload/],
       [["exec", id, "true"], /Cannot find workload/],
-      [["members"], /"ci" can only use the workloads of "shop"/],
+      [["node", "list"], /"ci" can only use the workloads of "shop"/],
       [["secret", "list"], /"ci" has no right to secrets/],
       [[...spawn, "shop-billing", "--dry-run"], /the name must be "shop"/],
       [[...spawn, "blog", "--dry-run"], /the name must be "shop"/],

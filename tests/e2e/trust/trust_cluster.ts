@@ -66,7 +66,7 @@ export class TrustCluster implements AsyncDisposable {
     const token = (await this.agents[0].ok("token", "create", ...args)).trim();
     const client = clientWith(token);
     for (const agent of this.agents) {
-      const isKnown = async () => (await client.cli(agent, "info")).code === 0;
+      const isKnown = async () => (await client.cli(agent, "node", "info")).code === 0;
       await this.cluster.until(`${agent.name} knows the token`, isKnown);
     }
     return client;

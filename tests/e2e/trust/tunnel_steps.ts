@@ -81,7 +81,7 @@ export const steps: Steps = async (test, trust) => {
     {
       await using _ = await withRule(n2, "udp dport 7947 ip length > 1400 drop");
       await isChecked(/^Detail: Node n1: its tunnel works: wireguard to n2, MTU 1312\.$/m);
-      assert.match(await n1.ok("members"), /^n2 .* wireguard, MTU 1312\nn3 .* wireguard, MTU 1420$/m);
+      assert.match(await n1.ok("node", "list"), /^n2 .* wireguard, MTU 1312\nn3 .* wireguard, MTU 1420$/m);
       await cluster.until(
         "the route has it",
         async () => /mtu 1312/.test((await n1.host.run("ip", "route")).stdout),
@@ -90,7 +90,7 @@ export const steps: Steps = async (test, trust) => {
     {
       await using _ = await withRule(n2, "udp dport 7947 drop");
       await isChecked(/^Critical: Node n1: .* of n2: no answer on UDP port 7947/m);
-      assert.match(await n1.ok("members"), /^n2 .* no response on 7947\/udp$/m);
+      assert.match(await n1.ok("node", "list"), /^n2 .* no response on 7947\/udp$/m);
     }
     await isChecked(/^Detail: Node n1: its tunnel works: wireguard to n2\b.* n3, MTU 1420\.$/m);
     await isServed();

@@ -173,7 +173,7 @@ async function restore(site: Site): Promise<void> {
   await site.pass(7, async () => {
     await site.sh("rm /data/photo /data/orders");
     await site.maintain(async () => {
-      await site.agent.ok("restore", "shop");
+      await site.agent.ok("backup", "restore", "shop");
       await site.follow(await site.told(/^firing restore shop_data$/));
     });
     assert.equal(await site.sh(checksums), before);

@@ -35,7 +35,7 @@ Deno.test("a machine is added and used over ssh", async (t) => {
     n1.cli(args, { ...options, env: { ...env, ...options.env } });
   const assertTidy = async () => {
     assert.deepEqual([...Deno.readDirSync(`${machine.dir}/home`)], []);
-    assert.equal(await n1.ok("join-token", "list", "--json"), "[]\n");
+    assert.equal(await n1.ok("node", "join-token", "list", "--json"), "[]\n");
   };
 
   await step(t, "a refused login and a missing agent are reported in one line", async () => {
@@ -93,10 +93,10 @@ Deno.test("a machine is added and used over ssh", async (t) => {
       async () => /^Detail: Ingress .* n1 holds it; n2 can/m.test((await n1.cli(["check", "--all"])).out),
     );
     assert.deepEqual(await having(), [true, false]);
-    await n1.ok("cordon", "n1");
+    await n1.ok("node", "cordon", "n1");
     assert.deepEqual(await having(), [false, true]);
-    await n1.ok("uncordon", "n1");
-    assert.match(await n1.ok("members"), /^n1\* .* standby .*\nn2 .* 10.77.0.100 /m);
+    await n1.ok("node", "uncordon", "n1");
+    assert.match(await n1.ok("node", "list"), /^n1\* .* standby .*\nn2 .* 10.77.0.100 /m);
   });
   await step(t, "ssh:// carries calls, streams and exit codes with one login", async () => {
     await n1.load(busyboxImage(), "test/web:1");

@@ -51,7 +51,7 @@ Deno.test("projects migrate back to Docker with everything that they own", async
   );
   // On a single node, only backups make the project a managed directory.
   await Deno.mkdir(`${agent.dir}/offsite`);
-  await agent.ok("offsite", "set", `${agent.dir}/offsite`);
+  await agent.ok("backup", "offsite", "set", `${agent.dir}/offsite`);
   await gate.compose("up", "--detach");
   await blog.compose("--profile=*", "up", "--detach");
   await run("hypercore --profile '*' up --from-docker --with gate --yes --backup every=1h", {

@@ -31,7 +31,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   assert.equal((await n1.cli(login, { stdin: AUTH.password })).out, `${REGISTRY}\n`);
   await n1.cli(["secret", "set", "key"], { stdin: "file-secret" });
   // Cordons n1 and n2 instead of using --node n3, because a workload bound to a node is not rescheduled.
-  for (const name of ["n1", "n2"]) await n1.ok("cordon", name);
+  for (const name of ["n1", "n2"]) await n1.ok("node", "cordon", name);
   await cluster.until("n1 knows who is cordoned", async () => {
     return (await listedMembers(n1)).filter(({ cordoned }) => cordoned).length === 2;
   });
@@ -39,7 +39,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   await Deno.writeTextFile(policy, JSON.stringify(OWN_POLICY));
   const flags = ["--ports", "8080:8080", "--env", "SECRET=s3cret", "--secret", "key", "--policy", policy];
   const id = await n1.spawn("--image", `${REGISTRY}/private/web:1`, ...flags);
-  for (const name of ["n1", "n2"]) await n1.ok("uncordon", name);
+  for (const name of ["n1", "n2"]) await n1.ok("node", "uncordon", name);
   await cluster.until("n1 knows it", async () => (await findOn(n1, id))?.node === "n3");
   const before = (await findOn(n1, id))!;
   // Secrets are not gossiped. All nodes receive the complete request in a sealed record.
@@ -77,7 +77,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   }
   // The isolated node keeps its instance, because it cannot know of the rescheduled one. Once it knows that it has no majority, its instance
   // loses against that one.
-  const isAlone = async () => /paused: 1 of 3 members can be reached/.test(await n3.ok("info"));
+  const isAlone = async () => /paused: 1 of 3 members can be reached/.test(await n3.ok("node", "info"));
   await cluster.until("n3 knows that it is alone", isAlone);
   assert.match(await n3.page(id), /Hello/);
 
@@ -98,12 +98,12 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
 
   // An isolated node that sees all others fail reschedules nothing, and their workloads keep running.
   for (const agent of cluster.agents) await agent.load(busyboxImage(), "test/web:1");
-  await n1.ok("cordon", "n3");
+  await n1.ok("node", "cordon", "n3");
   const rows = "for i in 1 2 3; do echo $i >> /rows; done";
   const ids: string[] = [];
   for (const _ of [n1, n2]) ids.push(await n1.spawn("--image", "test/web:1", "--ports", "8080:8080"));
   for (const each of ids) await n1.ok("exec", each, "/bin/sh", "-c", rows);
-  await n1.ok("uncordon", "n3");
+  await n1.ok("node", "uncordon", "n3");
   const shims = () => [n1, n2].map((agent) => ids.map((each) => agent.shimPids(each)));
   const originals = shims();
   assert.equal(originals.flat(2).length, ids.length);

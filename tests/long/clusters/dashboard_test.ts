@@ -117,9 +117,9 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
 
   await step(t, "the page of an application has its address first, its copies and its log", async () => {
     await Deno.writeTextFile(`${n1.dir}/compose.yaml`, LEDGER);
-    await n1.ok("cordon", "n1");
+    await n1.ok("node", "cordon", "n1");
     await n1.ok("deploy", "-p", "ledger", "-f", `${n1.dir}/compose.yaml`);
-    await n1.ok("uncordon", "n1");
+    await n1.ok("node", "uncordon", "n1");
     [dead, heir] = await untilInSync(cluster, { name: "ledger_data", count: 2 });
     await page.run('location.hash = "#/apps/ledger"');
     await page.sees(/Remove\s+10\.77\.0\.1:8080\s+ledger\/db\.1 moves back to its home node n1 in about/);

@@ -94,10 +94,10 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
     t,
     "a refused first deploy leaves no barrier, and one without containers outlasts a prune",
     async () => {
-      await agent.ok("cordon", "n1");
+      await agent.ok("node", "cordon", "n1");
       await cli(UP, 1);
       await shop.compose("run", "--rm", "db", "true");
-      await agent.ok("uncordon", "n1");
+      await agent.ok("node", "uncordon", "n1");
       await cli(UP);
       await docker.ok("system", "prune", "--force");
       await assertBlocked("up --detach");

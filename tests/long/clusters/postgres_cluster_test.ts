@@ -182,6 +182,6 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   await table.insertDuring(n1.ok("move", "db", "--to", "n2", "--min-uptime", "1s"));
   await table.isComplete();
   assert.deepEqual(await primaries(), ["n2"]);
-  await table.insertDuring(n1.ok("drain", "n2", "--min-uptime", "1s"));
+  await table.insertDuring(n1.ok("node", "drain", "n2", "--min-uptime", "1s"));
   await table.isComplete();
 });

@@ -53,7 +53,7 @@ Deno.test("a node with workloads restarts them in a new subnet", async (test) =>
   };
 
   await step(test, "when it joins a cluster while it runs", async () => {
-    await n2.ok("join", TestLan.address(0));
+    await n2.ok("node", "join", TestLan.address(0));
     await until(
       "n2 has started again",
       async () => (await Deno.readTextFile(n2.logFile)).match(/ info +ready/g)?.length === 2,

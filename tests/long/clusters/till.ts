@@ -63,7 +63,7 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   };
 
   // The agent of the database dies after it has prepared the restore, while the other node still stops the client.
-  const interrupted = n3.cli(["restore", "till"]);
+  const interrupted = n3.cli(["backup", "restore", "till"]);
   const dir = `${n1.dataDir}/volumes`;
   const isPrepared = () =>
     Deno.readDirSync(dir).some(({ name }) => existsSync(`${dir}/${name}/.prepared.json`));
@@ -85,11 +85,11 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
 
   await sellsMore(after);
   await mayStop();
-  const restored = JSON.parse(await n3.ok("restore", "till", "--at", at, "--json"));
+  const restored = JSON.parse(await n3.ok("backup", "restore", "till", "--at", at, "--json"));
   await mayStop();
   await isAtRestorePoint();
   assert(lines(`${n2.dataDir}/volumes/${restored.volumes[1].keptAs}/data`) > after);
   assert.match(await n3.ok("apps", "till"), /^till: .*, restored\n/);
-  await n3.ok("acknowledge", "till");
+  await n3.ok("backup", "acknowledge", "till");
   assert.doesNotMatch(await n3.ok("apps", "till"), /restored/);
 }

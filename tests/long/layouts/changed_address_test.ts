@@ -30,9 +30,9 @@ Deno.test("a node follows the address of its machine", async (test) => {
   for (const [agent, other] of [[n1, n2], [n2, n1]]) {
     await agent.load(busyboxImage(), IMAGE);
     // Not --node, which would exclude a failover.
-    await other.ok("cordon", other.name);
+    await other.ok("node", "cordon", other.name);
     ids.push(await agent.spawn("--image", IMAGE, "--ports", "8080:8080"));
-    await other.ok("uncordon", other.name);
+    await other.ok("node", "uncordon", other.name);
   }
   const shims = () => agents.map((agent) => ids.map((id) => agent.shimPids(id)));
   const originals = shims();
@@ -70,7 +70,7 @@ Deno.test("a node follows the address of its machine", async (test) => {
     );
     await n2.ok("logs", ids[0]);
     await areConnected();
-    assert.match(await n2.ok("join-token", "create"), /@10\.77\.0\.12:7946/);
+    assert.match(await n2.ok("node", "join-token", "create"), /@10\.77\.0\.12:7946/);
     for (const file of ["addresses.json", "gossip.snapshot"]) {
       const stored = () => Deno.readTextFileSync(`${n1.dataDir}/cluster/${file}`);
       await cluster.until(`n1 has the address in ${file}`, () => stored().includes("10.77.0.12"));
@@ -98,7 +98,7 @@ Deno.test("a node follows the address of its machine", async (test) => {
     n1.flags = ["--cluster-bind-addr", "10.77.0.11:7946"];
     n2.flags = [];
     await Promise.all(agents.map((agent) => agent.run()));
-    await n2.ok("join", "10.77.0.11");
+    await n2.ok("node", "join", "10.77.0.11");
     await isListed("10.77.0.22");
     await areConnected();
   });

@@ -121,8 +121,8 @@ Deno.test("a node reaches the outside through a proxy, and trusts its company's 
   });
 
   await t.step("offsite backups", async () => {
-    await agent.ok("offsite", "set", "rest:https://www.outside.test/restic/");
-    await agent.ok("offsite", "backup");
+    await agent.ok("backup", "offsite", "set", "rest:https://www.outside.test/restic/");
+    await agent.ok("backup", "offsite", "backup");
   });
 
   await t.step("commands for a remote agent, and apt", async () => {
@@ -155,7 +155,7 @@ Deno.test("a node reaches the outside through a proxy, and trusts its company's 
     const env = { https_proxy: PROXY, SSL_CERT_DIR: `${dir}/authorities` };
     await start(...Object.entries(env).map((pair) => pair.join("=")));
     await setWebhook("https://www.outside.test/hook");
-    await agent.ok("offsite", "restore", "data", "--as", "restored");
+    await agent.ok("backup", "offsite", "restore", "data", "--as", "restored");
     assert.deepEqual([await isTrusted({ https_proxy: PROXY }), await isTrusted(env)], [false, true]);
   });
 

@@ -80,7 +80,7 @@ Deno.test("a join names the closed port, and its address lasts", { ignore }, asy
       const reason = `at 10.0.0.2 on ${protocol.toUpperCase()} port ${port}; open it in the firewalls`;
       assert.match(await refusalOf(n2, ...privately), new RegExp(reason));
     }
-    assert.match(await n1.ok("join-token", "create"), /,198\.51\.100\.1:7946\n/, "n1 is still alone");
+    assert.match(await n1.ok("node", "join-token", "create"), /,198\.51\.100\.1:7946\n/, "n1 is still alone");
   });
 
   await step(t, "one of the tunnel or the mirrors is a warning", async () => {
@@ -91,7 +91,7 @@ Deno.test("a join names the closed port, and its address lasts", { ignore }, asy
   });
 
   await step(t, "the first node has learned its address", async () => {
-    assert.match(await n1.ok("join-token", "create"), /@10\.0\.0\.1:7946\n/);
+    assert.match(await n1.ok("node", "join-token", "create"), /@10\.0\.0\.1:7946\n/);
     const certificate = () => new X509Certificate(Deno.readTextFileSync(`${n1.dataDir}/${API_CERT_FILE}`));
     await until("its certificate has it", () => certificate().checkIP("10.0.0.1") !== undefined);
   });
@@ -148,7 +148,7 @@ Deno.test("a machine with IPv6 disabled joins one that has both versions", { ign
   );
   await n1.run();
   assert.match(
-    await n1.ok("join-token", "create"),
+    await n1.ok("node", "join-token", "create"),
     /--join 'hcj_\S+@192\.168\.1\.1:7946,\[2001:db8:1::1\]:7946'\n/,
   );
   n2.flags = ["--join", await joinAddress(n1)];

@@ -241,7 +241,7 @@ Deno.test("a service in a microVM sleeps with a mirrored volume", async (t) => {
     await n1.ok("volume", "set", "app_data", "--size", "3g");
     assert.equal(await app("printf 2 >>/data/file; busybox cat /data/file /dev/shm/file"), "12a");
     await appSleeps(/^suspended/);
-    await n1.ok("restore", "app");
+    await n1.ok("backup", "restore", "app");
     assert.equal(await app("busybox cat /data/file; busybox ls /dev/shm"), "1");
   });
 

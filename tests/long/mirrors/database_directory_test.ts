@@ -105,7 +105,7 @@ Deno.test("only the directory of a database is exempt from journaling", async (t
       await write("vm", "/var/lib/mysql/ibdata1");
       assert.ok((await exemptOn(home)).includes("./later/ibdata1"));
       await home.ok("stop", "shop/vm");
-      await home.ok("restore", "shop", "--yes");
+      await home.ok("backup", "restore", "shop", "--yes");
       assert.deepEqual(await exemptOn(home), ["./db", "./db/PG_VERSION"]);
       assert.equal(await run(home, "stat -c %a db; test ! -e later").then((out) => out.trim()), "700");
       assert.equal(await modeOn(home), "by inode");

@@ -68,7 +68,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
   const restore = async () => {
     await home.ok("backup", "site");
     await user.run(`cd ${path}; echo mistake >>notes`);
-    await home.ok("restore", "site", "--yes");
+    await home.ok("backup", "restore", "site", "--yes");
     await untilNotes("1 2");
     assert.match(await user.run("cat notes"), /No such file|Input\/output error/);
     assert.equal(await user.run("cd .; xargs <notes"), "1 2");

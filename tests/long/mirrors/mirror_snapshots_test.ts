@@ -109,9 +109,9 @@ Deno.test("a mirrored volume loses nothing when one machine returns from a snaps
     await scene.cli("volume", "set", VOLUME, "--copies", "2", "--min-copies", "1", "--size", "64m");
     const { holder, mirror } = await scene.roles();
     await scene.write();
-    await scene.cli("cordon", nodeName(mirror));
+    await scene.cli("node", "cordon", nodeName(mirror));
     await scene.rollBack(holder);
-    await scene.cli("uncordon", nodeName(mirror));
+    await scene.cli("node", "uncordon", nodeName(mirror));
     await scene.expect();
     const { name } = await until(
       "the old directory is set aside",
@@ -131,13 +131,13 @@ Deno.test("a mirrored volume loses nothing when one machine returns from a snaps
 
   await step(t, "the holder, before any failover", async () => {
     const { holder, mirror } = await scene.roles();
-    await scene.cli("cordon", nodeName(mirror));
+    await scene.cli("node", "cordon", nodeName(mirror));
     await machines.disk(holder).takeSnapshot();
     await scene.write();
     await scene.rollBack(holder);
     await scene.expect();
     assert.equal((await scene.roles()).holder, holder);
-    await scene.cli("uncordon", nodeName(mirror));
+    await scene.cli("node", "uncordon", nodeName(mirror));
     await scene.expectNoLoss();
   });
 

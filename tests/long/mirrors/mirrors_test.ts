@@ -304,7 +304,7 @@ Deno.test("a restore writes new images beside the services, and renames the old"
 
   await scene.step(t, "a killed agent leaves the data as it is, and nothing else", async () => {
     await n1.ok("backup", "app");
-    const interrupted = mirror.cli(["restore", "app"]);
+    const interrupted = mirror.cli(["backup", "restore", "app"]);
     await cluster.until("a new image is mounted", isFilling);
     await primary.end("SIGKILL");
     assert.equal((await interrupted).code, 1);
@@ -317,7 +317,7 @@ Deno.test("a restore writes new images beside the services, and renames the old"
     await n1.ok("backup", "app");
     await scene.sh("echo later >>/data/lines; rm /data/big");
     const before = inodes(), oldMirrors = filesOf(mirror);
-    const { volumes } = JSON.parse(await n1.ok("restore", "app", "--json"));
+    const { volumes } = JSON.parse(await n1.ok("backup", "restore", "app", "--json"));
     await scene.sh("cd /data && md5sum -c sum && [ $(stat -c %u:%a .) = 7:750 ]");
     await n1.ok("volume", "compare", NAME);
     assert(new Set(before).isSubsetOf(new Set(inodes())));
@@ -350,18 +350,18 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
   await scene.step(t, "a restore goes back, and is mirrored again", async () => {
     await n1.ok("backup", "app");
     await scene.sh("echo later >>/data/lines");
-    await n1.ok("restore", "app");
+    await n1.ok("backup", "restore", "app");
     await allInSync(2);
   });
   await scene.step(t, "a drain switches the group", async () => {
     const [primary, mirror] = await allInSync(2);
     // The restore has kept the former data as volumes without a workload.
     const unused = (await volumesOn(n1)).map(({ name }) => name).filter((name) => !names.includes(name));
-    const { code, out } = await n1.cli(["drain", primary.name, "--min-uptime", "1s", "--json"]);
+    const { code, out } = await n1.cli(["node", "drain", primary.name, "--min-uptime", "1s", "--json"]);
     assert.deepEqual([code, out.match(/[^"]+(?=","step":"failed")/g)?.sort()], [1, unused.sort()]);
     for (const name of unused) await n1.ok("volume", "remove", name);
-    await n1.ok("drain", primary.name);
-    await n1.ok("uncordon", primary.name);
+    await n1.ok("node", "drain", primary.name);
+    await n1.ok("node", "uncordon", primary.name);
     assert.equal((await allInSync(2))[0].name, mirror.name);
     assert.doesNotMatch(await Deno.readTextFile(primary.logFile), /waits for its volumes.*is on node/);
   });
@@ -407,7 +407,7 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
   await scene.step(t, "a revoked node loses its copies", async () => {
     const [primary, revoked] = await allInSync(3);
     scene.via = primary;
-    await primary.ok("members", "revoke", revoked.name);
+    await primary.ok("node", "revoke", revoked.name);
     await cluster.until("two are listed", async () => {
       return (await volumesOn(primary)).every(({ copies = [] }) => copies.length < 3);
     });

@@ -79,9 +79,9 @@ Deno.test("other applications see the live files of a covered folder, or wait", 
   await step(t, "they follow a conversion to mirrors, and the failback after a drain", async () => {
     await run("cd sites/blog; hypercore up --copies 2 --yes");
     await allSee("third");
-    await n1.cli(["drain", "n1"]);
+    await n1.cli(["node", "drain", "n1"]);
     await allWait();
-    await n1.ok("uncordon", "n1");
+    await n1.ok("node", "uncordon", "n1");
     await until(
       "the files are back",
       async () => /blog: running\n[^]* has the live files/.test(await n1.ok("apps", "blog")),

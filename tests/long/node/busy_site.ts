@@ -43,7 +43,7 @@ export class BusySite {
 
   /** Loads and unpacks the image. */
   async prepare(): Promise<void> {
-    await this.#agent.ok("cordon", "n2");
+    await this.#agent.ok("node", "cordon", "n2");
     await this.#agent.load(busyboxImage(), IMAGE);
     await this.#agent.ok("run", "--rm", IMAGE, "true");
     await Deno.mkdir(`${this.#agent.dir}/shop`);

@@ -246,7 +246,7 @@ Deno.test("each example policy selects the right one of three different nodes", 
     const verify = async (...args: string[]) =>
       JSON.parse((await n1.cli(["proof", "verify", "--json", ...args])).out);
     assert.ok(JSON.parse(await n1.ok("proof", "show", onN2, "--last", "9", "--json")).length > 0);
-    const { nodeId } = JSON.parse(await n2.ok("identity", "show", "--json"));
+    const { nodeId } = JSON.parse(await n2.ok("node", "identity", "show", "--json"));
     const { node, verifiedBy } = await verify(onN2);
     assert.deepEqual([node, verifiedBy], [nodeId, "n1"]);
     await n1.ok("proof", "export", onN2, "--output", `${n1.dir}/proofs.jsonl`);

@@ -88,8 +88,8 @@ Deno.test("resource usage is proven from start to stop across a crash and a kill
   await t.step(
     "a key rotation is part of the chain, and an export is verifiable offline",
     async () => {
-      const before = JSON.parse(await agent.ok("identity", "show", "--json"));
-      const after = JSON.parse(await agent.ok("identity", "rotate", "--json"));
+      const before = JSON.parse(await agent.ok("node", "identity", "show", "--json"));
+      const after = JSON.parse(await agent.ok("node", "identity", "rotate", "--json"));
       assert.deepEqual([after.nodeId, after.rotations.length], [before.nodeId, 1]);
       const { length } = await entries(agent, id);
       await until("proofs by the new key", async () => (await entries(agent, id)).length > length + 1);

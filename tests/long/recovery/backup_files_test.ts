@@ -23,8 +23,8 @@ Deno.test("files come back from backups and exports while their workload runs", 
   const [, mirror] = await untilInSync(cluster, { name: "photos", count: 2 });
   const sh = (script: string) => n1.ok("exec", "web", "sh", "-ec", `cd /srv; ${script}`);
   await sh("mkdir -m 750 album; echo offsite >album/a; chown -R 33:34 album");
-  await n1.ok("offsite", "set", target.url);
-  await n1.ok("offsite", "backup");
+  await n1.ok("backup", "offsite", "set", target.url);
+  await n1.ok("backup", "offsite", "backup");
 
   await t.step("a deleted folder returns from an offsite backup, with its owners", async () => {
     await sh("rm -r album");

@@ -51,13 +51,13 @@ for (const path of ["one-trip", "two-trip"] as const) {
     const [agent] = cluster.agents;
     assert.equal(JSON.parse(await ok(agent, "volume", "list", "--json"))[0].dataPath, path);
     await Deno.mkdir(`${agent.dir}/target`);
-    await ok(agent, "offsite", "set", `${agent.dir}/target`);
+    await ok(agent, "backup", "offsite", "set", `${agent.dir}/target`);
 
     for (let round = 1; round <= ROUNDS; round++) {
-      const [kind, ...operands] = round % 2 === 1 ? ["volume", "pg"] : ["offsite"];
-      await t.step(`${round}: ${kind} backup`, async () => {
-        const confirmed = await database.underLoad(() => ok(agent, kind, "backup", ...operands));
-        await ok(agent, kind, "restore", "pg", "--as", `round-${round}`);
+      const [group, operands] = round % 2 === 1 ? [["volume"], ["pg"]] : [["backup", "offsite"], []];
+      await t.step(`${round}: ${group.at(-1)} backup`, async () => {
+        const confirmed = await database.underLoad(() => ok(agent, ...group, "backup", ...operands));
+        await ok(agent, ...group, "restore", "pg", "--as", `round-${round}`);
         const found = await checkAndRemove(agent, `round-${round}`);
         assert(
           Number(found) >= confirmed,

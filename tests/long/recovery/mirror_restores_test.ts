@@ -31,9 +31,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   const forbidden = MemoryPrimary.prototype.copyFiles = () =>
     assert.fail("restored files are copied a second time");
   const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const { recoveryKey } = await cli(holder, `offsite set ${target}`);
+  const { recoveryKey } = await cli(holder, `backup offsite set ${target}`);
   await cli(holder, `volume set ${VOLUME} --min-copies 2`);
-  await cli(holder, "offsite backup");
+  await cli(holder, "backup offsite backup");
   await cli(holder, `volume set ${VOLUME} --min-copies 1`);
   const network = new Set<MemoryBlockStore>();
   const start = async (name: string, { joins = [] as string[], lacking = "" } = {}) => {
@@ -49,7 +49,7 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     return node;
   };
   const recover = async (node: TestNode, { dir = target, key = recoveryKey } = {}) => {
-    const { warnings } = await cli(node, `recover ${dir} --read-only --yes`, key);
+    const { warnings } = await cli(node, `backup recover ${dir} --read-only --yes`, key);
     assert.deepEqual([shop.runsOn(node), shop.rows(node)], [true, ["1 saved"]]);
     return warnings.join();
   };
@@ -84,8 +84,8 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     MemoryPrimary.prototype.copyFiles = forbidden;
     await other.commit(holder, "1 saved");
     const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-    const { recoveryKey: key } = await cli(holder, `offsite set ${dir}`);
-    await cli(holder, "offsite backup");
+    const { recoveryKey: key } = await cli(holder, `backup offsite set ${dir}`);
+    await cli(holder, "backup offsite backup");
     const alone = await start("alone"), { host, port } = alone.running.cluster.membership.self.address;
     assert.match(await recover(alone, { dir, key }), /LOWERED from 2 to 1.* rises again/);
     for (const name of ["second", "third"]) await start(name, { joins: [`${host}:${port}`] });
@@ -97,9 +97,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
 
   await t.step("a backup becomes a new volume that needs no conversion for its mirrors", async () => {
     await cli(holder, "backup shop");
-    for (const source of ["volume", "offsite"]) {
+    for (const [source, group] of Object.entries({ volume: "volume", offsite: "backup offsite" })) {
       const name = `from-${source}`;
-      await cli(holder, `${source} restore ${VOLUME} --as ${name}`);
+      await cli(holder, `${group} restore ${VOLUME} --as ${name}`);
       assert(isSingleImage(holder.running.volumeRecords.registers(name)[0]));
       assert(existsSync(`${holder.dataDir}/volumes/${name}/data/1 saved`));
       await cli(holder, `volume set ${name} --copies 2`);
@@ -110,7 +110,7 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await t.step("it survives the death of its node right after a restore", async () => {
     await cli(holder, "backup shop");
     await shop.commit(holder, "undone");
-    await cli(holder, "restore shop");
+    await cli(holder, "backup restore shop");
     assert.equal(shop.inSync(holder).length, 2);
     await shop.commit(holder, "2 after the restore");
     shop.fail(holder);
@@ -127,8 +127,8 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
     const { holder, mirror, voter } = await lost.start();
     MemoryPrimary.prototype.copyFiles = forbidden;
     await lost.commit(holder, "saved");
-    await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
-    await cli(holder, "offsite backup");
+    await cli(holder, `backup offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
+    await cli(holder, "backup offsite backup");
     await untilRecordsAgree(lost.nodes);
     for (const node of [holder, mirror]) lost.fail(node);
     await cli(voter, `node lost ${holder.name} ${mirror.name} --yes`);
@@ -144,20 +144,20 @@ for (const source of ["nodes", "offsite"]) {
     const { holder, mirror, voter } = await shop.start();
     await shop.commit(holder, "saved");
     if (source === "offsite") {
-      await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
+      await cli(holder, `backup offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
     }
-    await cli(holder, source === "offsite" ? "offsite backup" : "backup shop");
+    await cli(holder, source === "offsite" ? "backup offsite backup" : "backup shop");
     await Array.fromAsync(clientOf(voter, AppService).remove({ application: "shop", removeVolumes: true }));
     await untilRecordsAgree(shop.nodes);
     const copiesInSync = ({ running }: TestNode) =>
       running.volumeRecords.registers(VOLUME).flatMap(copiesOf).filter(({ isInSync }) => isInSync).length;
 
-    const { volumes } = await cli(mirror, "restore shop");
+    const { volumes } = await cli(mirror, "backup restore shop");
     assert.deepEqual(volumes, [{ name: VOLUME, node: holder.name, isRecreated: true }]);
     assert.deepEqual([shop.rows(holder), copiesInSync(holder)], [["saved"], 2]);
 
     await shop.commit(holder, "undone");
-    await cli(voter, "restore shop");
+    await cli(voter, "backup restore shop");
     assert.deepEqual([shop.rows(holder), copiesInSync(holder)], [["saved"], 2]);
     const { copies } = await clientOf(holder, AppService).getProtection({
       application: "shop",
@@ -182,7 +182,7 @@ Deno.test("a recreated volume gets the copies that the application had last", as
   await shop.deploy();
   await untilRecordsAgree(shop.nodes);
   await remove();
-  await cli(voter, "restore shop");
+  await cli(voter, "backup restore shop");
   const register = holder.running.volumeRecords.registers(VOLUME).find((each) => each.holder !== "");
   assert.deepEqual(shop.rows(holder), ["saved"]);
   assert.deepEqual(copiesOf(register).map(({ isInSync }) => isInSync), [true, true]);
@@ -195,7 +195,7 @@ Deno.test("a service that a restore has left stopped does not fail over", async 
   for (const { engine } of shop.nodes) engine.digests.set("db:2", `sha256:${"2".repeat(64)}`);
   await shop.deploy("db:2");
   await shop.untilProtected();
-  assert.deepEqual((await cli(voter, "restore shop")).stoppedServices, ["db"]);
+  assert.deepEqual((await cli(voter, "backup restore shop")).stoppedServices, ["db"]);
   await untilRecordsAgree(shop.nodes);
   shop.fail(holder);
   await cli(voter, `node lost ${holder.name} --yes`);

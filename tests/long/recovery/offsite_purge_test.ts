@@ -18,16 +18,16 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
     await deploy(nodes[0], "shop", ["shop_db", "pgdata"]);
     await deploy(nodes[0], "wiki", ["wiki_db", "shop_shared"]);
     await run(nodes[0], "secret set shop_key", { stdin: "value" });
-    await run(nodes[0], `offsite set ${target.url}`);
-    recoveryKey = (await run(nodes[0], "offsite key")).trim();
+    await run(nodes[0], `backup offsite set ${target.url}`);
+    recoveryKey = (await run(nodes[0], "backup offsite key")).trim();
     await untilRecordsAgree(nodes);
-    await run(nodes[0], "offsite backup");
-    await run(nodes[0], "offsite backup");
+    await run(nodes[0], "backup offsite backup");
+    await run(nodes[0], "backup offsite backup");
 
     await run(nodes[0], "down wiki");
     await run(nodes[0], "volume remove shop_shared");
     assert.match(await run(nodes[0], "remove --purge --yes shop"), /Offsite backups stay until they expire/);
-    await run(nodes[0], "offsite restore pgdata --as proof");
+    await run(nodes[0], "backup offsite restore pgdata --as proof");
     await run(nodes[0], "volume remove proof");
     // One of the two nodes is not the coordinator.
     for (const node of nodes) {
@@ -35,15 +35,18 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
       await run(node, "remove --purge --offsite --yes shop");
     }
     for (const volume of ["pgdata", "shop_db"]) {
-      assert.match(await run(nodes[0], `offsite restore ${volume}`, { code: 1 }), /it has no offsite backup/);
+      assert.match(
+        await run(nodes[0], `backup offsite restore ${volume}`, { code: 1 }),
+        /it has no offsite backup/,
+      );
     }
-    assert.equal(JSON.parse(await run(nodes[0], "backups wiki --offsite --json")).length, 2);
+    assert.equal(JSON.parse(await run(nodes[0], "backup list wiki --offsite --json")).length, 2);
   }
 
   await using cluster = await startNodes(["n1"], options);
   const [node] = cluster.nodes;
   node.engine.onExec = withoutShell();
-  await run(node, `recover ${target.url} --key-file /key`, { files: { "/key": recoveryKey } });
+  await run(node, `backup recover ${target.url} --key-file /key`, { files: { "/key": recoveryKey } });
   assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/wiki_db/data/text`), "wiki");
   assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/shop_shared/data/text`), "wiki");
   const lists = [await run(node, "apps"), await run(node, "volume list"), await run(node, "secret list")];
@@ -59,14 +62,17 @@ Deno.test("a purge of a scope deletes its offsite backups, also of volumes that 
   await deploy(node, "acme-web", ["acme-web_db", "acme-files"]);
   await deploy(node, "acme-old", ["acme-old_db"]);
   await deploy(node, "wiki", ["wiki_db"]);
-  await run(node, `offsite set ${target.url}`);
-  await run(node, "offsite backup");
+  await run(node, `backup offsite set ${target.url}`);
+  await run(node, "backup offsite backup");
   await run(node, "remove --purge --yes acme-old");
   await run(node, "remove --purge --scope acme-* --yes");
   for (const volume of ["acme-web_db", "acme-files", "acme-old_db"]) {
-    assert.match(await run(node, `offsite restore ${volume}`, { code: 1 }), /it has no offsite backup/);
+    assert.match(
+      await run(node, `backup offsite restore ${volume}`, { code: 1 }),
+      /it has no offsite backup/,
+    );
   }
-  await run(node, "offsite restore wiki_db --as proof");
+  await run(node, "backup offsite restore wiki_db --as proof");
 });
 
 async function deploy(node: TestNode, name: string, volumes: string[]): Promise<void> {

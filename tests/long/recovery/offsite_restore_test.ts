@@ -41,36 +41,36 @@ for (const names of [["n1"], ["n1", "n2"]]) {
     const assertHas = (text: string) =>
       dirs.forEach((dir) => assert.equal(Deno.readTextFileSync(`${dir}/text`), text));
 
-    await run(`offsite set ${target.url}`);
+    await run(`backup offsite set ${target.url}`);
     await untilRecordsAgree(nodes);
     assert.match(
-      await run("restore shop", 1),
+      await run("backup restore shop", 1),
       /no offsite backup .* "hypercore backup offsite backup" makes one/,
     );
     for (const text of ["one", "two"]) {
       write(text);
-      await run("offsite backup");
+      await run("backup offsite backup");
     }
     write("three");
-    assert.match(await run("restore shop"), /kept as shop_n1-[^]*from an offsite backup/);
+    assert.match(await run("backup restore shop"), /kept as shop_n1-[^]*from an offsite backup/);
     assertHas("two");
-    const [{ at }] = JSON.parse(await run("backups shop --offsite --json"));
-    await run(`restore shop --offsite --at ${at}`);
+    const [{ at }] = JSON.parse(await run("backup list shop --offsite --json"));
+    await run(`backup restore shop --offsite --at ${at}`);
     assertHas("one");
 
     await run("remove shop --volumes");
     await untilRecordsAgree(nodes);
-    assert.match(await run("restore shop"), /shop_n1 on n1 is restored; it had been deleted/);
+    assert.match(await run("backup restore shop"), /shop_n1 on n1 is restored; it had been deleted/);
     assertHas("two");
     write("while down");
-    await run("offsite backup");
+    await run("backup offsite backup");
 
     for (const { engine } of nodes) engine.digests.set("web:2", `sha256:${"2".repeat(64)}`);
     services[0].template.imageRef = "web:2";
     await deploy();
     write("migrated");
     assert.match(
-      await run("restore shop"),
+      await run("backup restore shop"),
       /n1 stays stopped: it has the image web:2, but the backup was made with web:1/,
     );
     assertHas("while down");

@@ -122,7 +122,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   let key = "", first = "", moment = "";
 
   await step("the volumes of an application are paused together, and only for a local copy", async () => {
-    ({ recoveryKey: key } = await lab.json(n2, "offsite set TARGET --keep 1 --keep-daily 0"));
+    ({ recoveryKey: key } = await lab.json(n2, "backup offsite set TARGET --keep 1 --keep-daily 0"));
     assert.match(key, /^([0-9A-Z]{4}-){7}[0-9A-Z]{4}$/);
     let mostPaused = 0;
     for (const { engine } of [n1, n2]) {
@@ -132,9 +132,9 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
         mostPaused = Math.max(mostPaused, n1.engine.paused.size + n2.engine.paused.size);
       };
     }
-    ({ at: first } = await lab.json(n2, "offsite backup"));
+    ({ at: first } = await lab.json(n2, "backup offsite backup"));
     assert.deepEqual([mostPaused, n1.engine.paused.size, n2.engine.paused.size], [2, 0, 0]);
-    const { completeAt, backups, verifiedAt } = await lab.json(n2, "offsite status");
+    const { completeAt, backups, verifiedAt } = await lab.json(n2, "backup offsite status");
     assert.equal(Date.parse(verifiedAt), lab.clockMs);
     assert.deepEqual([completeAt, backups], [first, [first]]);
     const { offsite } = n2.running;
@@ -147,9 +147,9 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
 
   // The next step shows that the cluster may still write.
   await step("a drill recovers without a claim to the target", async () => {
-    await lab.json(drill, "recover TARGET --read-only --yes", key);
+    await lab.json(drill, "backup recover TARGET --read-only --yes", key);
     assert.equal(await read(drill, "shop_db"), "row 1");
-    await lab.refuses(drill, "offsite status", /no offsite target is set/);
+    await lab.refuses(drill, "backup offsite status", /no offsite target is set/);
   });
 
   await step("a backup without a node keeps the earlier data of that node, and says so", async () => {
@@ -159,31 +159,35 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await write(n1, "shop_db", "row 2");
     await lab.refuses(
       n1,
-      "offsite backup",
+      "backup offsite backup",
       /lacks the current data of "\w+", "\w+"; node "n2" is unreachable/,
     );
-    const { code, out } = await lab.cli(n1, "offsite status");
+    const { code, out } = await lab.cli(n1, "backup offsite status");
     assert.match(out, new RegExp(`^backups +2, .*\ncomplete +${first}\nproblem +Cannot complete`, "m"));
     assert.equal(code, 1);
   });
 
   await step("bad input changes nothing", async () => {
-    await lab.refuses(fresh, "recover TARGET", /: the recovery key is wrong/, "WRONG");
+    await lab.refuses(fresh, "backup recover TARGET", /: the recovery key is wrong/, "WRONG");
     await lab.refuses(
       fresh,
-      "recover TARGET --at 2020-01-01",
+      "backup recover TARGET --at 2020-01-01",
       /all backups are newer than the requested time; the oldest is from/,
       key,
     );
-    await lab.refuses(fresh, `offsite set ${lab.target.dir}`, /it is neither empty nor a restic repository/);
-    await lab.refuses(fresh, "offsite set TARGET", /it has the backups of another cluster/);
+    await lab.refuses(
+      fresh,
+      `backup offsite set ${lab.target.dir}`,
+      /it is neither empty nor a restic repository/,
+    );
+    await lab.refuses(fresh, "backup offsite set TARGET", /it has the backups of another cluster/);
     await lab.refuses(
       n1,
-      "recover TARGET",
+      "backup recover TARGET",
       /not empty, because it has applications, workloads, volumes, schedules, secrets, an off/,
       key,
     );
-    await lab.refuses(fresh, "offsite status", /no offsite target is set/);
+    await lab.refuses(fresh, "backup offsite status", /no offsite target is set/);
     assert.deepEqual(await lab.json(fresh, "volume list"), []);
   });
 
@@ -192,9 +196,12 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const put = records.put.bind(records);
     records.put = (key, ...rest) =>
       key === "app/shop" ? Promise.reject(new Error("disk error")) : put(key, ...rest);
-    assert.match((await lab.cli(fresh, "recover TARGET", key)).err, /disk error. Run the command again/);
+    assert.match(
+      (await lab.cli(fresh, "backup recover TARGET", key)).err,
+      /disk error. Run the command again/,
+    );
     records.put = put;
-    const { at, volumes, running, warnings } = await lab.json(fresh, "recover TARGET", `${key}\n`);
+    const { at, volumes, running, warnings } = await lab.json(fresh, "backup recover TARGET", `${key}\n`);
     assert.deepEqual(volumes, [{ name: "shop_db", at }, { name: "shop_web", at: moment }, {
       name: "texts",
       at: first,
@@ -221,7 +228,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
 
   await step("the old cluster stops writing, also after it has declared nodes lost", async () => {
     const { signal } = new AbortController();
-    await lab.refuses(n1, "offsite backup", /it was taken over by "backup recover"/);
+    await lab.refuses(n1, "backup offsite backup", /it was taken over by "backup recover"/);
     assert.match(await n1.running.offsite.markTarget(signal) ?? "", /it was taken over/);
   });
 
@@ -234,29 +241,33 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     lab.clockMs += FIRST_BACKUP_MS;
     await until("there is a periodic backup", () => progress().label !== label, 5 * DEADLINE_MS);
     // Only a manual backup displaces the earlier manual ones.
-    await lab.json(fresh, "offsite backup");
+    await lab.json(fresh, "backup offsite backup");
     assert.equal(progress().backupsAtMs.length, 1);
-    assert.equal((await lab.json(fresh, "offsite status")).late, false);
-    await lab.refuses(fresh, `offsite restore shop_db --at ${first}`, /all its offsite backups are newer/);
-    const { name } = await lab.json(fresh, "offsite restore shop_db");
+    assert.equal((await lab.json(fresh, "backup offsite status")).late, false);
+    await lab.refuses(
+      fresh,
+      `backup offsite restore shop_db --at ${first}`,
+      /all its offsite backups are newer/,
+    );
+    const { name } = await lab.json(fresh, "backup offsite restore shop_db");
     assert.match(name, /^shop_db-[0-9]{8}-[0-9]{6}$/);
     assert.equal(await read(fresh, name), "row 3");
-    assert.equal(await read(fresh, (await lab.json(fresh, "offsite restore texts")).name), "text");
+    assert.equal(await read(fresh, (await lab.json(fresh, "backup offsite restore texts")).name), "text");
   });
 
   await step("another cluster takes the target over only if it is told to", async () => {
-    const set = "offsite set TARGET --key-file -";
+    const set = "backup offsite set TARGET --key-file -";
     await lab.refuses(drill, set, /it has the backups of another cluster/, key);
     assert.equal((await lab.json(drill, `${set} --take-over`, key)).recoveryKey, undefined);
-    await lab.refuses(fresh, "offsite backup", /it was taken over/);
-    assert.equal((await lab.json(drill, "offsite set --every 5m")).everySeconds, 300);
+    await lab.refuses(fresh, "backup offsite backup", /it was taken over/);
+    assert.equal((await lab.json(drill, "backup offsite set --every 5m")).everySeconds, 300);
     if (KIND !== "sftp") return;
     const { offsiteRecords } = drill.running;
     const settings = offsiteRecords.settings()!;
     const [host] = settings.target.hostKey.split(" ");
     const hostKey = `${host} ${await Deno.readTextFile(`${lab.target.dir}/key.pub`)}`;
     await offsiteRecords.putSettings({ ...settings, target: { ...settings.target, hostKey } });
-    await lab.refuses(drill, "offsite backup", /the SSH host key of its server has changed/);
+    await lab.refuses(drill, "backup offsite backup", /the SSH host key of its server has changed/);
   });
 
   await step("a target that a newer build has written to is neither read nor changed", async () => {
@@ -264,7 +275,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await using newer = await TargetRepository.open(target, { dir: `${drill.dataDir}/newer`, signal });
     await Deno.writeTextFile(`${newer.workDir}/file`, "unknown");
     await newer.writeFile("file", ["format=99"]);
-    for (const line of ["offsite backup", "offsite restore shop_db"]) {
+    for (const line of ["backup offsite backup", "backup offsite restore shop_db"]) {
       await lab.refuses(fresh, line, /Cannot use target ".*": it has format 99, .*; use a newer build/);
     }
   });
@@ -274,12 +285,12 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     fresh.engine.pause = () => Promise.reject(new Error("paused"));
     await lab.refuses(
       fresh,
-      "offsite backup",
+      "backup offsite backup",
       /^hypercore: Cannot use target ".*": .*(refused|no repository)/,
     );
-    assert.equal((await lab.json(fresh, "offsite key")).recoveryKey, key);
+    assert.equal((await lab.json(fresh, "backup offsite key")).recoveryKey, key);
     assert.match((await lab.cli(fresh, "audit")).out, /Recover/);
-    await lab.json(fresh, "offsite remove");
+    await lab.json(fresh, "backup offsite remove");
     await until(
       "the local copies are deleted",
       () => !Deno.readDirSync(`${fresh.dataDir}/offsite`).some(({ name }) => name !== "tmp"),
@@ -301,7 +312,7 @@ Deno.test("a slow volume delays only its own application, which stays consistent
     const knowsAll = () => cluster.core.list().length === 3 && records.list("volume/").length === 3;
     await until("it knows all workloads and volumes", knowsAll);
   }
-  await lab.json(n1, "offsite set TARGET --every 1m");
+  await lab.json(n1, "backup offsite set TARGET --every 1m");
   const { offsite, volumeRecords } = n1.running;
   const timeOf = (name: string) => offsite.state()!.volumes.get(volumeRecords.holders(name)[0].id);
   // Holds back the reading of the volume on n1.
@@ -315,7 +326,7 @@ Deno.test("a slow volume delays only its own application, which stays consistent
     return await run.call(this, args, options);
   };
 
-  const asked = lab.cli(n1, "offsite backup");
+  const asked = lab.cli(n1, "backup offsite backup");
   await until(
     "the other volume has a backup",
     () => timeOf("texts") !== undefined && offsite.state()!.problem !== "",
@@ -334,6 +345,6 @@ Deno.test("a slow volume delays only its own application, which stays consistent
   assert.equal(timeOf("shop_web"), timeOf("shop_db"));
   const { code, err } = await asked;
   assert.equal(code, 0, err);
-  await lab.json(n1, "offsite restore shop_db --as restored");
+  await lab.json(n1, "backup offsite restore shop_db --as restored");
   assert.equal(await read(n1, "restored"), "first");
 });

@@ -109,17 +109,17 @@ Deno.test("an application of three destroyed nodes is recovered on a new machine
       }, 100);
       // The rows of the first backup are certainly in the second, after which none is written.
       const first = await table.insertDuring(
-        n2.cli(["offsite", "backup"], { deadlineMs: LONG_MS, stdin: "" }),
+        n2.cli(["backup", "offsite", "backup"], { deadlineMs: LONG_MS, stdin: "" }),
       )
         .finally(() => clearInterval(watching));
       assert.equal(first.code, 0, first.err);
       assert(
         seen.size > 0 && ![...seen].some((args) => args.includes(key.trim()) || args.includes(target.secret)),
       );
-      const second = await n3.cli(["offsite", "backup"], { deadlineMs: LONG_MS });
+      const second = await n3.cli(["backup", "offsite", "backup"], { deadlineMs: LONG_MS });
       assert.equal(second.code, 0, second.err);
       at = second.out.trim();
-      assert.equal((await n3.cli(["offsite", "status"])).code, 0);
+      assert.equal((await n3.cli(["backup", "offsite", "status"])).code, 0);
       assert(!(await cluster.logs()).includes(key.trim()));
     },
   );

@@ -74,7 +74,7 @@ async function remains(agent: LiveAgent, ids: readonly string[]): Promise<Residu
 }
 
 async function versionInUse(agent: LiveAgent): Promise<string> {
-  return JSON.parse(await agent.ok("info", "--json")).containerd.version;
+  return JSON.parse(await agent.ok("node", "info", "--json")).containerd.version;
 }
 
 async function versionIn(binDir?: string): Promise<string> {

@@ -60,7 +60,7 @@ exec ${versions.at(-1)!.binDir}/runc "$@"
     await install("runc", `${agent.dir}/runc`);
     await until("the agent notices it", async () => reason.test(await readiness()));
     assert.match(await readiness(), /^not ready: .*\n503$/);
-    assert.match(await agent.ok("info"), new RegExp(`^NOT READY +${reason.source}`, "m"));
+    assert.match(await agent.ok("node", "info"), new RegExp(`^NOT READY +${reason.source}`, "m"));
     for (const flags of [[], ["--dry-run"]]) {
       const { code, err } = await agent.cli(["spawn", ...WEB, ...flags]);
       assert.equal(code, 1);
@@ -81,7 +81,7 @@ exec ${versions.at(-1)!.binDir}/runc "$@"
           await readiness(),
           "not ready: the agent is still testing whether this node can start containers\n503",
         );
-        assert.doesNotMatch(await agent.ok("info"), /NOT READY/);
+        assert.doesNotMatch(await agent.ok("node", "info"), /NOT READY/);
         await Deno.remove(held);
         await until("the check fails", async () => reason.test(await readiness()));
         await Deno.remove(broken);

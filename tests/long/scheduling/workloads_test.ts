@@ -265,8 +265,11 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     async () => {
       const big = await n1.spawn("--image", "test/web:1", "--cpu", "2", "--node", "n2");
       await cluster.until("n1 knows that n2 is full", async () => await findOn(n1, big) !== undefined);
-      assert.deepEqual(JSON.parse(await n2.ok("cordon", "n1", "--json")), { node: "n1", cordoned: true });
-      assert.equal(JSON.parse(await n1.ok("info", "--json")).cordoned, true);
+      assert.deepEqual(JSON.parse(await n2.ok("node", "cordon", "n1", "--json")), {
+        node: "n1",
+        cordoned: true,
+      });
+      assert.equal(JSON.parse(await n1.ok("node", "info", "--json")).cordoned, true);
       await everywhere("n1 is cordoned", async (agent) => (await memberOf(agent, "n1"))?.cordoned === true);
       const full = "n2: Cannot admit the workload: 1 vCPUs are requested, and 0 of 2 are left; " +
         "lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit";
@@ -288,7 +291,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
           { args: ["move", "no id!"], code: 2, err: /id: "no id!" is not a workload's id or name/ },
           { args: ["move", "web", "--to", "nobody", "--json"], code: 1, err: nobody },
           ...["cordon", "uncordon", "drain"].map((verb) => ({
-            args: [verb, "nobody", "--json"],
+            args: ["node", verb, "nobody", "--json"],
             code: 1 as const,
             err: nobody,
           })),
@@ -322,7 +325,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         },
       ];
       for (const move of moves) await refuses(n3, [move], facts);
-      const drained = await n1.cli(["drain", "n3", "--json"]);
+      const drained = await n1.cli(["node", "drain", "n3", "--json"]);
       assert.equal(drained.code, 1);
       const steps = drained.out.trim().split("\n").map((line) => JSON.parse(line));
       const detail = unplaced(`n1: it is cordoned; ${full}`);
@@ -333,7 +336,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       // A node whose drain fails stays cordoned and keeps the workloads that could not be moved.
       assert.equal((await memberOf(n3, "n3"))?.cordoned, true);
       assert.equal((await findOn(n3, web))?.node, "n3");
-      for (const node of ["n1", "n3"]) await n2.ok("uncordon", node);
+      for (const node of ["n1", "n3"]) await n2.ok("node", "uncordon", node);
       await everywhere("nobody is cordoned", async (agent) => {
         return (await listedMembers(agent)).every(({ cordoned }) => !cordoned);
       });
@@ -429,9 +432,10 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     async () => {
       await using load = new Load([n1.host, n2.host], `${web}.example.com`);
       await load.until(20);
-      const steps = (await n1.ok("drain", "n3", "--json", "--min-uptime", "1s")).trim().split("\n").map((
-        line,
-      ) => JSON.parse(line));
+      const steps = (await n1.ok("node", "drain", "n3", "--json", "--min-uptime", "1s")).trim().split("\n")
+        .map((
+          line,
+        ) => JSON.parse(line));
       assert.deepEqual(steps.map(({ step }) => step), ["placing", "started", "stopping", "moved"]);
       assert.match(steps[3].node, /^n[12]$/);
       assert.deepEqual(steps[3], { id: web, step: "moved", node: steps[3].node, detail: "" });
@@ -444,7 +448,10 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       assert.deepEqual((await load.end()).failures, []);
       await n3.run();
       await cluster.isWhole();
-      assert.deepEqual(JSON.parse(await n1.ok("uncordon", "n3", "--json")), { node: "n3", cordoned: false });
+      assert.deepEqual(JSON.parse(await n1.ok("node", "uncordon", "n3", "--json")), {
+        node: "n3",
+        cordoned: false,
+      });
       await everywhere(
         "n3 takes workloads",
         async (agent) => (await listedMembers(agent)).every(({ cordoned }) => !cordoned),

@@ -164,7 +164,7 @@ Deno.test("visitors wait for a site that is switching, and no POST is executed t
   await step(t, "a restore fails no request", async () => {
     const { holder, voter } = await findRoles();
     await n1.ok("backup", "shop");
-    const act = () => n1.ok("restore", "shop");
+    const act = () => n1.ok("backup", "restore", "shop");
     assert.deepEqual(failed(await visit(cluster, { via: [holder, voter], act })), []);
   });
   await unnoticed("a move", ({ mirror }) => n1.ok("move", "shop/web", "--to", mirror.name));

@@ -132,12 +132,12 @@ export const OF_AILING_MACHINES = {
       holder.containerd.hangs = "for good";
       await world.pass(RETURN_MS);
       assert(!await world.deploy(third), "an update is accepted that cannot stop the database");
-      for (const line of ["deploy --yes", "restart shop/db.1", `drain ${holder.name}`]) {
+      for (const line of ["deploy --yes", "restart shop/db.1", `node drain ${holder.name}`]) {
         const { err } = await third.run(line);
         record("operator", err);
         assert(err.includes(conditionRefusal(["runtime"])!), `${line} hides the condition or its remedy`);
       }
-      await world.operate(third, `uncordon ${holder.name}`);
+      await world.operate(third, `node uncordon ${holder.name}`);
     },
   },
   "the database is scaled down and up while its holder's runtime hangs": {
@@ -182,7 +182,7 @@ function oneAils(role: keyof Roles, ailment: Ailment): Fault["story"] {
         "a replica of the site does not return",
       );}
     for (const machine of others) {
-      const [members, check] = await Promise.all([machine.run("members"), machine.run("check --json")]);
+      const [members, check] = await Promise.all([machine.run("node list"), machine.run("check --json")]);
       assert(
         members.out.includes(`bad-${ailment.condition}`),
         `members on ${machine.name} hides the condition`,

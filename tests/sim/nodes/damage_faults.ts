@@ -105,8 +105,8 @@ export const OF_DAMAGE = {
     appliesTo: ({ copies, minCopies }) => copies === 2 && minCopies === 1,
     async story(world, { holder, mirror }) {
       const checkVersions = await findDifference(world, holder);
-      assert(await world.operate(mirror, `drain ${holder.name}`), "the drain fails");
-      assert(await world.operate(mirror, `uncordon ${holder.name}`), "it stays cordoned");
+      assert(await world.operate(mirror, `node drain ${holder.name}`), "the drain fails");
+      assert(await world.operate(mirror, `node uncordon ${holder.name}`), "it stays cordoned");
       assert(await world.operate(mirror, `volume set ${VOLUME} --copies 1 --snapshots`), "the mirror stays");
       await world.pass(REACTION_MS);
       assert(await world.operate(mirror, `volume set ${VOLUME} --copies 2`), "it gets no mirror");

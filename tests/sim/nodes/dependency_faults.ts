@@ -39,9 +39,13 @@ async function failOverSite(world: World, { holder, third: victim }: Roles) {
     }
   };
   const runs = (service: string) => survivors.some(({ containers }) => containers.runs(`web-${service}`));
-  for (const { name } of survivors) assert(await world.operate(victim, `cordon ${name}`), "cordon fails");
+  for (const { name } of survivors) {
+    assert(await world.operate(victim, `node cordon ${name}`), "cordon fails");
+  }
   await deploySite(world, victim);
-  for (const { name } of survivors) assert(await world.operate(victim, `uncordon ${name}`), "uncordon fails");
+  for (const { name } of survivors) {
+    assert(await world.operate(victim, `node uncordon ${name}`), "uncordon fails");
+  }
   world.afterRound = async () => assert(await world.operate(holder, "down site"), "the site stays");
   await world.pass(FAILOVER_MS);
   setHealthy(false);

@@ -186,9 +186,9 @@ export const OF_HOME_NODES = {
     keepsUnsynced: true,
     async story(world, { holder, mirror, third }) {
       await makeHome(world, holder);
-      assert(await world.operate(third, `drain ${holder.name}`), "the drain fails");
+      assert(await world.operate(third, `node drain ${holder.name}`), "the drain fails");
       await staysAway(world, { home: holder, waitMs: failbackMs + 30_000 });
-      assert(await world.operate(third, `uncordon ${holder.name}`), "the node stays cordoned");
+      assert(await world.operate(third, `node uncordon ${holder.name}`), "the node stays cordoned");
       await returnsAfter(world, { home: holder, waitMs: failbackMs });
       assert(await world.move(mirror, third), "the move fails");
       await staysAway(world, { home: holder, waitMs: failbackMs + 30_000 });

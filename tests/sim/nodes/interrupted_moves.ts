@@ -83,10 +83,10 @@ async function reportWebMoves(
       assert(out.includes(progress), out);
       assert.doesNotMatch(out, /lacks|is down|down now|is starting|degraded|0\/1/);
     }
-    assert(await world.operate(holder, `drain ${source.name}`), "the drain fails");
+    assert(await world.operate(holder, `node drain ${source.name}`), "the drain fails");
     await world.pass(1_000);
     assert(!source.containers.runs("web"), "the drain ends while the old instance serves");
-    assert(await world.operate(holder, `uncordon ${source.name}`), "the machine stays cordoned");
+    assert(await world.operate(holder, `node uncordon ${source.name}`), "the machine stays cordoned");
     assert(await moved, "the move fails");
     assert.doesNotMatch((await holder.run("check")).out, /must still leave/);
     assert(await world.operate(holder, stop), "the web server does not stop");

@@ -65,7 +65,7 @@ export async function interruptRestores(world: World): Promise<void> {
     }
     for (const { name } of kept) await operate(`volume remove ${name}`);
   }
-  for (const line of ["acknowledge shop", "stop files", `volume remove ${OTHER}`]) await operate(line);
+  for (const line of ["backup acknowledge shop", "stop files", `volume remove ${OTHER}`]) await operate(line);
 }
 
 /** Restores both volumes from a backup that has only its own time. */

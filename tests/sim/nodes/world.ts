@@ -59,9 +59,10 @@ export class World {
     shuffled(this.machines).forEach((machine, at) => machine.stepClock(CLOCK_OFFSETS_MS[at]));
     for (const machine of this.machines) {
       if (machine !== first) {
-        const [joinToken, address] = JSON.parse((await first.run("join-token create --json")).out).join.split(
-          "@",
-        );
+        const [joinToken, address] = JSON.parse((await first.run("node join-token create --json")).out).join
+          .split(
+            "@",
+          );
         machine.joining = { joinToken, joins: [address] };
       }
       machine.start();

@@ -17,7 +17,7 @@ const REFRESH_MS = 30_000;
 /** The same for offsite backups. The interval is long because the agent must open the repository at the target. */
 const OFFSITE_REFRESH_MS = 300_000;
 
-/** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
+/** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore backup restore`. */
 export function AppBackups({ cluster, application }: { cluster: Cluster; application: string }) {
   const [madeAtMs, setMadeAtMs] = useState<bigint>();
   const [wantsOffsite, setWantsOffsite] = useState(false);
