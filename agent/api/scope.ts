@@ -28,7 +28,7 @@ const LIKE_ID = /^[0-9a-f]+$/;
 
 /** The cluster data that is needed to check whether an object is in a token's scope. */
 export interface ScopeView extends Pick<ClusterView, "find" | "isSchedule"> {
-  apps: Pick<AppStore, "names" | "releases" | "folders" | "allDirectories">;
+  apps: Pick<AppStore, "names" | "releases" | "directories">;
 }
 
 /**
@@ -99,7 +99,9 @@ class TokenScope implements Scope {
   }
 
   requireChangeable(application: string, { action, name }: { action: string; name: string }): void {
-    if (this.#isReadOnly || !this.#view.apps.folders(application).grants.includes(DOCKER_SOCKET)) return;
+    if (this.#isReadOnly || !this.#view.apps.directories.get(application).grants.includes(DOCKER_SOCKET)) {
+      return;
+    }
     const rule =
       `"${application}" and its networks and volumes cannot be entered or changed, because root has ` +
       "granted it Docker's socket; use a token without a scope, or move the service with the socket to its own " +

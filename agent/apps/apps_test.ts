@@ -118,9 +118,9 @@ Deno.test("a port that applications share cannot become the port of one of them"
 Deno.test("a revision with a service that has no template is unreadable", async () => {
   const store = new AppStore(await memoryStore());
   const value = create(AppRevisionSchema, { number: 1n, services: [{ replicaIds: ["a"] }] });
-  await store.addRevision("shop", { key: "1-a", value }, []);
-  assert.equal(store.revision("shop", "1-a"), undefined);
-  assert.deepEqual(store.revisions("shop"), []);
+  await store.revisions.add("shop", { key: "1-a", value }, []);
+  assert.equal(store.revisions.get("shop", "1-a"), undefined);
+  assert.deepEqual(store.revisions.list("shop"), []);
 });
 
 Deno.test("a boot follows the dependencies of the revision that serves, not of a failed update", async () => {
@@ -131,7 +131,7 @@ Deno.test("a boot follows the dependencies of the revision that serves, not of a
       { name: "web", template, dependsOn: [{ service: "db", condition }] },
     ]);
     const value = create(AppRevisionSchema, { services: services.map((service) => ({ service })) });
-    await store.addRevision("shop", { key, value }, []);
+    await store.revisions.add("shop", { key, value }, []);
   }
   const conditions = () =>
     store.dependenciesOf({ application: "shop", service: "web" }).map(({ condition }) => condition);
@@ -241,8 +241,11 @@ Deno.test("only an administrator takes over the version of a tag, and later revi
   await assert.rejects(move("operate"), /needs a token with the role admin/);
   await assert.rejects(move("admin", { [slot]: "db" }), /is not 12 hexadecimal digits/);
   await assert.rejects(move("admin", { other: "0123456789ab" }), /it has no slot "other"/);
-  assert(store.revision("wiki", (await move("admin")).revision)!.isWithheld);
-  const { isWithheld, services: [web] } = store.revision("wiki", (await changes.deploy(wiki(2))).revision)!;
+  assert(store.revisions.get("wiki", (await move("admin")).revision)!.isWithheld);
+  const { isWithheld, services: [web] } = store.revisions.get(
+    "wiki",
+    (await changes.deploy(wiki(2))).revision,
+  )!;
   assert.deepEqual([isWithheld, web.service!.template!.imageDigest, web.hostnames[web.replicaIds[0]]], [
     false,
     digest,
@@ -264,9 +267,9 @@ Deno.test("stored routes that are invalid refuse their paths, and are logged onc
   const warnings: string[] = [];
   const store = new AppStore(await memoryStore(), { ...silentLog, warn: (text) => void warnings.push(text) });
   await changesOf(store).deploy(application([routed({ domain: "a.test", path: "/x" })]));
-  const [{ value }] = store.revisions("shop");
+  const [{ value }] = store.revisions.list("shop");
   value.services[0].service!.template!.routing!.routes[0].allow = ["nowhere"];
-  await store.addRevision("shop", { key: "2-a", value }, []);
+  await store.revisions.add("shop", { key: "2-a", value }, []);
   // This revision has not arrived, so the one before it counts.
   await store.putRecord("shop", { ...store.record("shop")!, revision: "3-a" }, BY_CLUSTER);
   for (const { revisions } of [store.rulesOf("shop"), store.rulesOf("shop")]) {
@@ -310,7 +313,7 @@ Deno.test("a replica that is named after its id stays, and its successors inheri
   const id = "0123456789ab",
     shop = (imageRef: string) => application([{ name: "mq", template: { imageRef } }]);
   const deployed = async (store: AppStore, imageRef: string) =>
-    store.revision("shop", (await changesOf(store).deploy(shop(imageRef))).revision)!.services[0];
+    store.revisions.get("shop", (await changesOf(store).deploy(shop(imageRef))).revision)!.services[0];
   const interludes: Record<string, (store: AppStore) => Promise<unknown>> = {
     update: (store) => deployed(store, "mq:2"),
     scale: (store) => changesOf(store).scale("shop", { mq: 0 }),
@@ -321,7 +324,7 @@ Deno.test("a replica that is named after its id stays, and its successors inheri
     const store = new AppStore(await memoryStore());
     const { service } = await deployed(new AppStore(await memoryStore()), "mq:1");
     const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: [id] }] });
-    await store.addRevision("shop", { key: "1-a", value }, []);
+    await store.revisions.add("shop", { key: "1-a", value }, []);
     await store.putRecord("shop", { revision: "1-a", addresses: [] } as never, BY_CLUSTER);
     assert.equal((await changesOf(store).deploy(shop("mq:1"))).revision, "1-a");
     await interlude(store);
@@ -352,7 +355,7 @@ Deno.test("names of contents depend on a secret key, and stay the same for equal
     });
     const store = new AppStore(to);
     const { plan, revision } = await changesOf(store).deploy(shop);
-    const [{ record }] = store.revision("shop", revision)!.services[0].service!.template!.files;
+    const [{ record }] = store.revisions.get("shop", revision)!.services[0].service!.template!.files;
     assert.equal(new TextDecoder().decode(to.open(to.get(record)!)), text);
     assert(!to.list("").some(({ key }) => key.includes(digest)));
     return { record, action: plan.changes[0].action };
@@ -407,7 +410,7 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
   const rollback = async () => {
     await changes.rollback("shop", 0);
     await end("done");
-    return store.revisions("shop")[0].value.services[0].service!.template!.imageRef;
+    return store.revisions.list("shop")[0].value.services[0].service!.template!.imageRef;
   };
   await deploy("web:1", "done");
   await assert.rejects(changes.rollback("shop", 0), /no earlier revision with other settings/);
@@ -434,7 +437,7 @@ Deno.test("contents of a new application survive the late removal of the earlier
   const add = async (records: typeof here, key: string) => {
     const content = { digest: "d", data: new Uint8Array(1) } as never;
     const store = new AppStore(records);
-    await store.addRevision("shop", { key, value: create(AppRevisionSchema) }, [content]);
+    await store.revisions.add("shop", { key, value: create(AppRevisionSchema) }, [content]);
     await store.putRecord("shop", { revision: key } as never, BY_CLUSTER);
     return store;
   };
@@ -456,16 +459,16 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
     const service = fake<Service>({ name: "web", template: { ...template, files } });
     const previous = number === 1 ? "" : `${number - 1}-a`;
     const value = create(AppRevisionSchema, { number: BigInt(number), services: [{ service }], previous });
-    await store.addRevision("shop", { key: `${number}-a`, value }, [
+    await store.revisions.add("shop", { key: `${number}-a`, value }, [
       { digest, data: new Uint8Array(1) } as never,
     ]);
   }
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const changed = () => granted().then((lock) => ({ ...lock, changedOn: "n2" }));
   await garbageOf(store, changed).collect("shop");
-  assert.equal(store.revisions("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
+  assert.equal(store.revisions.list("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
   await garbageOf(store).collect("shop");
-  const kept = store.revisions("shop").map(({ value }) => Number(value.number));
+  const kept = store.revisions.list("shop").map(({ value }) => Number(value.number));
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);
   const states = new AppStates(
@@ -481,7 +484,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
   const store = new AppStore(await memoryStore());
   const service = fake<Service>({ name: "migrate", template });
   const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
-  await store.addRevision("shop", { key: "1-a", value }, []);
+  await store.revisions.add("shop", { key: "1-a", value }, []);
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const done = { revision: "1-a", serving: "1-a", phase: "done", servingIds: ["a"], completedIds: ["a"] };
   await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
@@ -500,7 +503,7 @@ Deno.test("a published port is shown at the floating address, if there is one", 
   const store = new AppStore(await memoryStore());
   const publish = [{ hostPort: 81, port: 80, protocol: "tcp" }];
   const services = [{ service: { name: "web", template: { ...template, publish } }, replicaIds: ["a"] }];
-  await store.addRevision("shop", { key: "1-a", value: create(AppRevisionSchema, { services }) }, []);
+  await store.revisions.add("shop", { key: "1-a", value: create(AppRevisionSchema, { services }) }, []);
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
   const settings = { current: { baseDomain: INSTALLED_BASE_URL } };
   const urlsWith = (floatingAddress?: string) =>

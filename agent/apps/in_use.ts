@@ -39,7 +39,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
     await nextTurn();
     const versions = new Map<string, Set<string>>();
     const failed = new Set(apps.rollout(application)?.value.failures.map(({ revision }) => revision));
-    const images = apps.summaries(application).flatMap(({ key, images }) =>
+    const images = apps.revisions.summaries(application).flatMap(({ key, images }) =>
       images.map((each) => ({ ...each, hasFailed: failed.has(key) }))
     );
     for (const { service, hasFailed, ...template } of images) {
@@ -52,7 +52,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
     }
     for (const image of [...versions.values()].flatMap((latest) => [...latest])) current.add(image);
   }
-  return { current, history, unreadable: apps.unreadable() };
+  return { current, history, unreadable: apps.revisions.unreadable() };
 }
 
 /** Returns the names of the workloads, services and schedules that use each secret. */
@@ -74,7 +74,7 @@ export function secretUsers({ core, schedules, apps }: Users): Map<string, strin
   for (const application of apps.names) {
     // A service counts as using its secrets even while none of its replicas is running.
     for (const revision of [apps.record(application)?.revision, apps.rollout(application)?.value.serving]) {
-      for (const { service } of apps.revision(application, revision ?? "")?.services ?? []) {
+      for (const { service } of apps.revisions.get(application, revision ?? "")?.services ?? []) {
         add(`${application}/${service!.name}`, service!.template);
       }
     }

@@ -12,9 +12,8 @@ Deno.test("failed updates do not displace the image that a rollback needs", asyn
     schedules: { list: () => [] },
     apps: {
       names: new Set(["shop"]),
-      summaries: () => summaries,
+      revisions: { summaries: () => summaries, unreadable: () => new Set() },
       rollout: () => ({ value: { failures: [{ revision: "5" }, { revision: "4" }] } }),
-      unreadable: () => new Set(),
     },
   }));
   assert.deepEqual([[...current], history.size], [["sha256:3", "sha256:2"], 5]);

@@ -8,7 +8,7 @@ import type { Cluster } from "../cluster/state/mod.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
-import { lostRevision } from "../apps/store/app_store.ts";
+import { lostRevision } from "../apps/store/records.ts";
 import type { Apps } from "../apps/mod.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";

@@ -14,7 +14,7 @@ import type { Records } from "../cluster/records/records.ts";
 import { raisedLimitIn } from "../cluster/state/raised_limits.ts";
 import { raisedLimitInRevision } from "../apps/store/revision_encoding.ts";
 import { markDataFormat } from "./data_format.ts";
-import { REVISION } from "../apps/store/app_store.ts";
+import { REVISION } from "../apps/store/keys.ts";
 
 export interface DowngradeGuardOptions {
   dataDir: string;

@@ -60,16 +60,18 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
           schedules: { list: () => [{ request: request(scheduled) }] },
           apps: {
             names: new Set(["shop"]),
-            unreadable: () => new Set(),
             rollout: () => undefined,
-            summaries: () =>
-              revisions.map(([app, { manifest }]) => ({
-                images: [
-                  { service: "app", ...request(app) },
-                  { service: "built", ...request("test/built", manifest.digest) },
-                  { service: "web", ...request(web, named.manifest.digest) },
-                ],
-              })),
+            revisions: {
+              unreadable: () => new Set(),
+              summaries: () =>
+                revisions.map(([app, { manifest }]) => ({
+                  images: [
+                    { service: "app", ...request(app) },
+                    { service: "built", ...request("test/built", manifest.digest) },
+                    { service: "web", ...request(web, named.manifest.digest) },
+                  ],
+                })),
+            },
           },
         }),
       ),

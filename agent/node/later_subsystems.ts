@@ -102,7 +102,7 @@ export class LaterSubsystems {
     this.#apps?.isRollingOut(id, replica) ?? false;
   readonly grantsOf = async (application: string, signal: AbortSignal) => {
     await untilAborted(this.joined.promise, signal);
-    return this.#apps!.folders(application).grants;
+    return this.#apps!.directories.get(application).grants;
   };
   readonly hasRollout = () => this.#apps?.hasRollout ?? false;
   readonly isHome = () =>

@@ -301,7 +301,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     locks,
     backups,
     offsiteTimes: later.offsiteTimes,
-    coveredFolders: () => apps.coveredFolders(),
+    coveredFolders: () => apps.directories.managed(),
     sources: new NodeSources({
       dataDir: config.dataDir,
       formerCtimesOf: (directory) => formerCtimesOf(directory, new ManagedDirectoryStore(config.dataDir)),

@@ -59,7 +59,7 @@ async function storedApplications(): Promise<{ store: AppStore; heapMiB: number 
         replicaIds: [`${service}${i}`],
       }));
       const value = create(AppRevisionSchema, { number: BigInt(number), cause: "deploy", services });
-      await store.addRevision(name, { key: `${number}-a`, value }, []);
+      await store.revisions.add(name, { key: `${number}-a`, value }, []);
     }
     await store.putRecord(
       name,

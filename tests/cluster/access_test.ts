@@ -144,7 +144,11 @@ function scopeOf(name: string): Scope {
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
     find,
     isSchedule: (text) => text === "shop-nightly",
-    apps: fake({ names: new Set<string>(), releases: () => [], folders: () => create(AppFoldersSchema) }),
+    apps: fake({
+      names: new Set<string>(),
+      releases: () => [],
+      directories: { get: () => create(AppFoldersSchema) },
+    }),
   })!;
 }
 

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { AppRevisions } from "../../agent/apps/store/revisions.ts";
 import { MAX_CONTENT_BYTES } from "../../agent/apps/core/limits.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
@@ -85,13 +85,13 @@ Deno.test("a service keeps the edits of its mounted files on other nodes", async
   await step("check warns for as long as edits cannot be stored", async () => {
     const warning = /a failover would give web older files[^]*the\s+disk\s+has\s+failed/;
     const check = () => cli("check shop", null);
-    const { addContents } = AppStore.prototype;
+    const { addContents } = AppRevisions.prototype;
     try {
-      AppStore.prototype.addContents = () => Promise.reject(new Error("the disk has failed"));
+      AppRevisions.prototype.addContents = () => Promise.reject(new Error("the disk has failed"));
       write("users", "cyd");
       await until("it warns", async () => warning.test(await check()));
     } finally {
-      AppStore.prototype.addContents = addContents;
+      AppRevisions.prototype.addContents = addContents;
     }
     await cli("restart web");
     await until("the warning is gone", async () => !warning.test(await check()));

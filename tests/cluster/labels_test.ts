@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { ANN } from "../../agent/proxy/testing/users.ts";
-import { AppStore, REVISION } from "../../agent/apps/store/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { REVISION } from "../../agent/apps/store/keys.ts";
 import { decodeRevision, encodeRevision } from "../../agent/apps/store/revision_encoding.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";

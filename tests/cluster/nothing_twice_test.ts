@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
-import { REVISION } from "../../agent/apps/store/app_store.ts";
+import { REVISION } from "../../agent/apps/store/keys.ts";
 import {
   AppRevisionSchema,
   AppService,

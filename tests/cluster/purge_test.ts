@@ -155,7 +155,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
     const store = new AppStore(n1.running.records);
     const dockerMigration = { node: "n2", nodeId: n2.running.cluster.membership.self.id };
     const volumes = [{ node: "n1", path: "/srv/cal", volume: "cal.srv.cal--node" }];
-    await store.putDirectories("cal", create(AppFoldersSchema, { dockerMigration, volumes }));
+    await store.directories.put("cal", create(AppFoldersSchema, { dockerMigration, volumes }));
     const remainsAfter = async (node: typeof n1, isNodeCleared: boolean) => {
       await clientOf(node, PurgeService).purge({ application: "cal", isNodeCleared });
       const { docker, convertedPaths } = await clientOf(node, AppService).getInventory({

@@ -13,7 +13,8 @@ import { encodeTunnelEndpoint, TUNNEL_PREFIX } from "../../agent/network/tunnel/
 import { AlertRecords } from "../../agent/operations/alerts/alert_records.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { UnfinishedPurges } from "../../agent/operations/purge/unfinished_purges.ts";
-import { AppStore, REVISION } from "../../agent/apps/store/app_store.ts";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { REVISION } from "../../agent/apps/store/keys.ts";
 import { encodeCompact } from "../../agent/apps/store/revision_encoding.ts";
 import { ImageVersionRecords } from "../../agent/apps/versions/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
@@ -117,7 +118,7 @@ async function addImages(records: RecordStore, nodeId: string): Promise<void> {
 async function addDirectories(records: RecordStore, nodeId: string): Promise<void> {
   const directory = { path: "/srv/blog/data", volume: "blog_data" };
   const apps = new AppStore(records);
-  await apps.putDirectories(
+  await apps.directories.put(
     "blog",
     create(AppFoldersSchema, { volumes: [directory], excluded: ["/srv/blog/cache"] }),
   );

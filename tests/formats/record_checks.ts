@@ -165,7 +165,7 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   "content"(records) {
     const apps = new AppStore(records);
     const [file] = apps.releases("pages")[0].service!.template!.files;
-    assert.deepEqual([file.target, textOf(apps.content(file.record)!)], ["/index.html", "Welcome"]);
+    assert.deepEqual([file.target, textOf(apps.revisions.content(file.record)!)], ["/index.html", "Welcome"]);
   },
   "app-hostnames": (records) =>
     assert.deepEqual(new AppStore(records).hostnames("blog"), { "web.1": "0123456789ab" }),
@@ -187,7 +187,10 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   },
 
   "app-folders"(records) {
-    has(new AppStore(records).folders("blog"), { volumes: [DIRECTORY], excluded: ["/srv/blog/cache"] });
+    has(new AppStore(records).directories.get("blog"), {
+      volumes: [DIRECTORY],
+      excluded: ["/srv/blog/cache"],
+    });
   },
   "app-home": (records) =>
     has(homesIn(records).assigned("blog"), { node: "n1", askedAtMs: AT_MS, isMovedIn: true }),

@@ -140,7 +140,7 @@ for (const release of RELEASES) {
 for (const release of RELEASES.filter((each) => !["0.4.0", "0.5.0"].includes(each))) {
   Deno.test(`a compact revision of ${release} is read whole`, async () => {
     const { application, key, value } = COMPACT_REVISION;
-    assert.deepEqual(new AppStore(await openRecords(release)).revision(application, key), value);
+    assert.deepEqual(new AppStore(await openRecords(release)).revisions.get(application, key), value);
   });
 }
 

@@ -51,7 +51,7 @@ class Shop {
     apps: fake<ContainersOptions["apps"]>({
       names: new Set(["shop"]),
       rollout: () => undefined,
-      revision: () => this.serving,
+      revisions: { get: () => this.serving },
       desiredReleases: () => this.desired.services,
       watch: (changed) => this.changed = changed,
     }),

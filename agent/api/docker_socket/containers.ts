@@ -64,7 +64,7 @@ export interface Container extends Description {
 export interface ContainersOptions {
   core: Pick<ClusterCore, "list" | "availabilityOf">;
   labels: Pick<SealedLabels, "open" | "variablesOf">;
-  apps: Pick<AppStore, "names" | "record" | "rollout" | "revision" | "desiredReleases" | "watch">;
+  apps: Pick<AppStore, "names" | "record" | "rollout" | "revisions" | "desiredReleases" | "watch">;
   discovery: Pick<PrivateNetworks, "directory">;
 }
 
@@ -149,7 +149,7 @@ export class Containers {
     const known = this.#described.get(application);
     if (known !== undefined) return known;
     const { apps } = this.#options;
-    const serving = apps.revision(application, apps.rollout(application)?.value.serving ?? "")?.services;
+    const serving = apps.revisions.get(application, apps.rollout(application)?.value.serving ?? "")?.services;
     const releases = [...apps.desiredReleases(application), ...serving ?? []];
     const byService = new Map(releases.map((release) => [release.service!.name, release]));
     const described = [...byService.values()].flatMap((release) => describeService(application, release));

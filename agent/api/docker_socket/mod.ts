@@ -30,7 +30,7 @@ import { Containers, type ContainersOptions } from "./containers.ts";
 import { ContainerWatch } from "./events.ts";
 
 export interface DockerSocketOptions extends ContainersOptions {
-  apps: ContainersOptions["apps"] & Pick<AppStore, "isGranted">;
+  apps: ContainersOptions["apps"] & Pick<AppStore, "directories">;
   /** Reports the changes of the containers and of the grants. */
   changes: Pick<Changes, "listen">;
   node: Omit<DockerApiOptions["node"], "memoryBytes">;
@@ -100,7 +100,7 @@ function clientOptions(
     watch: new ContainerWatch(() => containers.list({ networks: networks() }), options.changes),
     isGranted() {
       const own = request();
-      return own !== undefined && apps.isGranted(owningApplication(own) ?? "", DOCKER_SOCKET);
+      return own !== undefined && apps.directories.isGranted(owningApplication(own) ?? "", DOCKER_SOCKET);
     },
     onWrite: () => manager.find(id)?.noteSocketWrite(),
     readLogs({ logName }, { follow, tail, sinceMs, untilMs, signal }) {

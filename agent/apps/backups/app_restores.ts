@@ -155,9 +155,9 @@ export class AppRestores {
     const isRestored = (volume: string) => volumes.some(({ name }) => name === volume);
     return restorePreview({
       atMs,
-      folders: store.folders(application).volumes.filter(({ volume }) => isRestored(volume)).map(({ path }) =>
-        path
-      ),
+      folders: store.directories.get(application).volumes.filter(({ volume }) => isRestored(volume)).map((
+        { path },
+      ) => path),
       hasImages: recorded.length > 0,
       application,
       stoppedWarnings: stoppedWarnings({ recorded, differing: stopped.images() }),
@@ -336,7 +336,7 @@ export class AppRestores {
         } until its volume is back from ${nodeName}`;
         return home!.isLost || home!.nodeId === nodeId ? [] : [reason];
       }
-      const former = store.folders(application).volumes.find(({ volume }) => volume === name);
+      const former = store.directories.get(application).volumes.find(({ volume }) => volume === name);
       if (former === undefined || !deleted.some((each) => each.name === name)) return [];
       return [
         `${former.path} is no longer a managed directory; "hypercore cp --at" fetches its files from ${name}`,
@@ -379,7 +379,7 @@ export class AppRestores {
         `${name} is still stopped. Start it with: ${commandLine`hypercore start ${application}/${name}`}`
       );
       if (differing.length === 0) return starts;
-      const revision = store.revisions(application).find(({ key, value }) => {
+      const revision = store.revisions.list(application).find(({ key, value }) => {
         const images = runImages(value.services);
         return !isPartial(key) && images.length > 0 && images.every((image) => isRecorded(image, recorded));
       });

@@ -8,7 +8,7 @@ import type { AppStore } from "../store/app_store.ts";
 
 export interface DeletedVolumesOptions {
   nodeId: string;
-  store: Pick<AppStore, "folders" | "putDirectories" | "groupWith">;
+  store: Pick<AppStore, "directories" | "groupWith">;
   core: Pick<ClusterCore, "nodes">;
   registers: Pick<Registers, "records">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -87,10 +87,10 @@ export class DeletedVolumes {
    */
   async #register(name: string): Promise<void> {
     const { store, registers } = this.#options;
-    const directories = store.folders(this.#application);
+    const directories = store.directories.get(this.#application);
     const ids = registers.records.holders(name).map(({ id }) => id);
     const { keptBackup, outdated, origins } = directories;
-    await store.putDirectories(this.#application, {
+    await store.directories.put(this.#application, {
       ...directories,
       keptBackup: keptBackup && { ...keptBackup, volumeIds: [...new Set([...keptBackup.volumeIds, ...ids])] },
       outdated: Object.fromEntries(Object.entries(outdated).filter(([volume]) => volume !== name)),

@@ -153,7 +153,7 @@ export class AppBackups {
    */
   coveredFolders(name: string): Record<string, string> {
     return Object.fromEntries(
-      this.#options.store.folders(name).volumes.map(({ volume, path }) => [volume, path]),
+      this.#options.store.directories.get(name).volumes.map(({ volume, path }) => [volume, path]),
     );
   }
 

@@ -3,7 +3,7 @@ import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts
 import type { AppStore } from "../store/app_store.ts";
 
 interface PathSources {
-  store: Pick<AppStore, "names" | "releases" | "folders">;
+  store: Pick<AppStore, "names" | "releases" | "directories">;
   homes: Pick<HomeNodeRecords, "all">;
 }
 
@@ -16,7 +16,7 @@ export function unprotectedPathsOf(application: string, { store, homes }: PathSo
   const managed = homes.all()
     .filter(({ node }) => services.some(({ template }) => namedNode(template!) === node))
     .flatMap(({ folders }) => folders.map(({ path }) => path));
-  return unprotectedPaths(services, [...store.folders(application).excluded, ...managed]);
+  return unprotectedPaths(services, [...store.directories.get(application).excluded, ...managed]);
 }
 
 /** Returns the {@linkcode unprotectedPathsOf} all applications. */

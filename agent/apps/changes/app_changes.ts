@@ -89,7 +89,7 @@ export class AppChanges {
         // directory on a node (its home node), restore the files only if the client is an admin. A less
         // privileged token may have stored the files, and `hypercore checkout` would write them to a host's
         // file system.
-        project: isAdmin(options.client) || !this.#options.store.folders(name).home
+        project: isAdmin(options.client) || !this.#options.store.directories.get(name).home
           ? earlier.project
           : undefined,
         cause: `rollback to ${earlier.number}`,

@@ -15,7 +15,7 @@ export const MAX_GRANTS = 256;
 
 export interface GrantsContext {
   nodeId: string;
-  store: Pick<AppStore, "folders" | "allDirectories" | "putDirectories">;
+  store: Pick<AppStore, "directories">;
   locks: Pick<AppLocks, "take">;
 }
 
@@ -33,7 +33,7 @@ export function checkGrants(
   if (clusterGrants(template).length === 0) return;
   requireClusterGrants(template, {
     application,
-    granted: [...store.folders(application).grants, ...pending],
+    granted: [...store.directories.get(application).grants, ...pending],
   });
 }
 
@@ -55,18 +55,18 @@ export async function changeGrants(
   for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
     const lock = await locks.take(name, { action, ...options });
     try {
-      const before = store.folders(name);
+      const before = store.directories.get(name);
       const grants = [...new Set([...before.grants, ...own.map(({ what }) => what)])]
         .filter((grant) => !removed.includes(entryFor(name, grant))).sort();
       if (grants.length > MAX_GRANTS) {
         const remedy = 'withdraw unused ones with "hypercore node disallow"';
         throw refusal(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
       }
-      await store.putDirectories(name, { ...before, grants });
+      await store.directories.put(name, { ...before, grants });
     } finally {
       await lock.release(nodeId);
     }
   }
-  return [...store.allDirectories()]
+  return [...store.directories.all()]
     .flatMap(([name, { grants }]) => grants.map((grant) => entryFor(name, grant))).sort();
 }

@@ -13,9 +13,11 @@ const PROXY = create(VmSpawnRequestSchema, { mounts: [{ type: "docker-socket", t
 function newContext() {
   const stored = new Map<string, AppFolders>();
   const store = {
-    folders: (name: string) => stored.get(name) ?? create(AppFoldersSchema),
-    allDirectories: () => stored,
-    putDirectories: (name: string, value: AppFolders) => Promise.resolve(void stored.set(name, value)),
+    directories: {
+      get: (name: string) => stored.get(name) ?? create(AppFoldersSchema),
+      all: () => stored,
+      put: (name: string, value: AppFolders) => Promise.resolve(void stored.set(name, value)),
+    },
   };
   const lock = { release: () => Promise.resolve() } as Lock;
   return { nodeId: "n1", store, locks: { take: () => Promise.resolve(lock) } };

@@ -22,7 +22,7 @@ const MAX_ANSWER_BYTES = 16 << 20;
 /** The command-line flags that select a Compose project. Each takes a value. */
 const PROJECT_FLAGS = ["-f", "--project-directory", "--env-file", "--profile"];
 
-type Store = Pick<AppStore, "content">;
+type Store = Pick<AppStore, "revisions">;
 
 /**
  * Throws `invalid` if a project is too large for a record, or if it has arguments other than {@linkcode
@@ -82,7 +82,7 @@ export function readProject(
   }
   let bytes = 0;
   const read = (key: string) => {
-    const data = store.content(key);
+    const data = store.revisions.content(key);
     if (data === undefined) {
       throw refusal(action, "unavailable", "its files have not arrived here; try again");
     }

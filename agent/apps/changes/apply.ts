@@ -73,7 +73,7 @@ export class ChangeApplier {
       if (!options.isRepair && !draft.asked.isRollback) {
         requirePartialStorable(revision, { core, action: options.action, bases: draft.current?.bases ?? [] });
       }
-      const growth = store.growthOf(name, { key, value: revision }, contents);
+      const growth = store.revisions.growthOf(name, { key, value: revision }, contents);
       using capacity = await this.#options.garbage.reserve(name, growth, options);
       plan.warnings.push(...capacity.warnings);
       const conversions = options.convertsFirst
@@ -219,8 +219,8 @@ export class ChangeApplier {
     // application's record is stored. If this agent dies before that, the services keep using the original
     // files, and the volumes become outdated.
     const hasCopies = Boolean(asked.sources?.copyId);
-    if (hasCopies) await store.putPendingDirectories(name, { revision: key, folders: stored });
-    else await store.putDirectories(name, stored);
+    if (hasCopies) await store.directories.putPending(name, { revision: key, folders: stored });
+    else await store.directories.put(name, stored);
     await homes.assign(name, home);
     const byMinority = !core.hasMajority;
     // Store the application's record with the new revision. This wakes the application's controller, which
@@ -232,7 +232,7 @@ export class ChangeApplier {
       byMinority,
       addresses,
     }, { ...author, revision, contents });
-    if (hasCopies) await store.putDirectories(name, stored);
+    if (hasCopies) await store.directories.put(name, stored);
     await images.commit();
   }
 
@@ -248,7 +248,7 @@ export class ChangeApplier {
     if (project !== undefined && isAdmin(options.client)) {
       await this.#keepProject(name, { key, project }, options);
     }
-    await store.putDirectories(name, directories);
+    await store.directories.put(name, directories);
     await homes.assign(name, home);
     return await images.commit() || asked.sources !== undefined;
   }
@@ -263,13 +263,13 @@ export class ChangeApplier {
     options: ChangeOptions & { action: string },
   ): Promise<void> {
     const { store, garbage } = this.#options;
-    const value = store.revision(name, key)!;
+    const value = store.revisions.get(name, key)!;
     // Skip storing the Compose files if the revision already has them. Also skip it during a rollout, because
     // the rollout's controller writes the same revision record.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
-    const { added } = store.growthOf(name, { key, value }, [project]);
+    const { added } = store.revisions.growthOf(name, { key, value }, [project]);
     using _capacity = await garbage.reserve(name, { added, contents: [] }, options);
-    await store.replaceProject(name, key, project);
+    await store.revisions.replaceProject(name, key, project);
   }
 
   /**

@@ -40,11 +40,11 @@ export function currentOf(
   const record = store.record(name);
   if (record === undefined) return undefined;
   if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
-  const revision = store.revision(name, record.revision);
+  const revision = store.revisions.get(name, record.revision);
   if (revision === undefined) throw notReceived(action, record.revision);
   const rollout = store.rollout(name)?.value;
   const hasFailed = rollout?.phase === "failed" && rollout.revision === record.revision;
-  const serving = store.revision(name, rollout?.serving ?? "");
+  const serving = store.revisions.get(name, rollout?.serving ?? "");
   const bases = [hasFailed ? undefined : revision, serving].filter((each) => each !== undefined);
   const survivors = hasFailed ? survivorsOf(revision, rollout, core.replicas(name)) : [];
   return { revision, key: record.revision, rollout, bases: [...new Set(bases)], survivors };
@@ -109,6 +109,6 @@ export function inheritedNamesOf(
   // Look at the revision that is currently running before the revision that is to be deployed, because the
   // running replicas wrote the existing data.
   const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
-    .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
+    .flatMap((key) => store.revisions.get(name, key ?? "")?.services ?? []);
   return inheritedNames(name, { stored: store.hostnames(name), releases, instances: core.replicas(name) });
 }

@@ -148,7 +148,7 @@ export class Deployer {
     const before = baseOf(currentOf(name, { ...this.#options, action: `deploy "${name.slice(0, 64)}"` }));
     // Add the volumes behind the application's managed directories. The client does not list them, because it
     // makes this call before it translates bind mounts to volumes.
-    const managed = this.#options.store.folders(name).rootMounts
+    const managed = this.#options.store.directories.get(name).rootMounts
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
     const volumes = [...undeclared.volumes, ...managed.map(({ mount }) => mount!.source)];
     return {
@@ -183,7 +183,7 @@ export class Deployer {
     const warning = `these Compose files do not define ${
       orphans.join(", ")
     }; such services stay until you add --remove-orphans`;
-    const stored = () => this.#options.store.content(baseOf(current)!.project);
+    const stored = () => this.#options.store.revisions.content(baseOf(current)!.project);
     return {
       services,
       project: project && orphans.length > 0

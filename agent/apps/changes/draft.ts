@@ -102,7 +102,8 @@ export class Drafter {
       deployed: asked.deployed,
       takeOver: options.takeOver,
       isNew: current === undefined,
-      leavesPlace: isRoot(options.client) && directories.wantsCopies && !store.folders(name).wantsCopies,
+      leavesPlace: isRoot(options.client) && directories.wantsCopies &&
+        !store.directories.get(name).wantsCopies,
       folders: directories,
       services,
     });

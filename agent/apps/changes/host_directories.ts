@@ -91,7 +91,7 @@ export class HostDirectories {
     requireRoot(options.client, options.action);
     const lock = await locks.take(name, options);
     try {
-      await store.putDirectories(name, await next(store.folders(name)));
+      await store.directories.put(name, await next(store.directories.get(name)));
     } finally {
       await lock.release(nodeId);
     }

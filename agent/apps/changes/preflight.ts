@@ -31,7 +31,8 @@ import type { FreeCapacity } from "../core/packing.ts";
 import { type Usage, usageOf } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
-import type { AppStore, StoredRevision } from "../store/app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { StoredRevision } from "../store/revisions.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
 import { refusal, specOf } from "../validation/check_application.ts";
 import {
@@ -65,7 +66,7 @@ import { findSingleWorkers } from "./single_workers.ts";
 
 export interface PreflightOptions {
   nodeId: string;
-  store: Pick<AppStore, "folders" | "rollout" | "revision" | "revisions">;
+  store: Pick<AppStore, "directories" | "rollout" | "revisions">;
   core: Pick<ClusterCore, "nodes" | "replicas">;
   view: Pick<Situation, "absentPrimary" | "isLive">;
   placer: Pick<Placer, "eligibility">;
@@ -277,7 +278,9 @@ export class Preflight {
     { managed, key, value, action, signal }: Subject,
   ): Promise<string[]> {
     const { store, core, nodeId } = this.#options;
-    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === managed?.volume);
+    const isNew = !store.directories.get(application).volumes.some(({ volume }) =>
+      volume === managed?.volume
+    );
     const problem = managed && failoverProblem(managed, { isNew });
     if (problem !== undefined) throw refusal(action, "precondition", problem);
     const active = value.services.filter(({ service }) => !service!.isDisabled);
@@ -317,7 +320,7 @@ export class Preflight {
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
     const instances = core.replicas(application);
     const desired = desiredReplicas(value);
-    const served = store.revision(application, serving);
+    const served = store.revisions.get(application, serving);
     const earlier = desiredReplicas(served);
     const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
     const known = new Set([...servingIds, ...completedIds, ...instances.map(({ workload }) => workload.id)]);
@@ -404,7 +407,7 @@ export class Preflight {
     { replaced, ending, usedMib }: RolloutChanges & Measured,
   ): Predecessor[] {
     const { store } = this.#options;
-    const releases = store.revisions(application).flatMap(({ value }) => value.services);
+    const releases = store.revisions.list(application).flatMap(({ value }) => value.services);
     return replaced.filter((instance) => !ending.includes(instance)).flatMap(({ nodeId, workload }) => {
       const release = releases.find(({ replicaIds }) => replicaIds.includes(workload.id));
       if (

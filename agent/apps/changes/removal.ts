@@ -50,13 +50,13 @@ export class Remover {
       // use them.
       const rollout = store.rollout(name)?.value;
       if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
-        const serving = store.revision(name, rollout.serving)?.services ?? [];
+        const serving = store.revisions.get(name, rollout.serving)?.services ?? [];
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
       await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
       await this.#options.dataImages.noteRemoval(name);
       await store.putHostnames(name, inheritedNamesOf(name, this.#options));
-      await store.putDirectories(name, this.#directoriesAfterRemoval(name, action));
+      await store.directories.put(name, this.#directoriesAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {
         throw refusal(action, "already-exists", "it may already have served clients");
       }
@@ -87,7 +87,7 @@ export class Remover {
         `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
       throw refusal(action, "unavailable", reason);
     }
-    const services = store.revision(name, record.revision)?.services ?? [];
+    const services = store.revisions.get(name, record.revision)?.services ?? [];
     const deleted = volumes().filter(({ keptFor }) => removesVolumes && keptFor === undefined);
     const plan = create(PlanSchema, {
       revision: BigInt(numberOf(record.revision)),
@@ -112,7 +112,7 @@ export class Remover {
       claims: claimsToStore(name, this.#options),
     };
     const { isRemoving, revision } = store.record(name)!;
-    if (isRemoving || store.revision(name, revision) === undefined) return directories;
+    if (isRemoving || store.revisions.get(name, revision) === undefined) return directories;
     const policy = baseOf(currentOf(name, { ...this.#options, action }))!.backup;
     const volumeIds = appVolumes.used(name).map(({ id }) => id);
     return { ...directories, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };

@@ -14,11 +14,11 @@ export function rollbackTarget(
   { key: desired, rollout }: Current,
   { store, name, number, action }: { store: AppStore; name: string; number: number; action: string },
 ): AppRevision {
-  const revisions = store.revisions(name);
+  const revisions = store.revisions.list(name);
   const found = number > 0
     ? revisions.find(({ key }) => numberOf(key) === number && !isPartial(key))?.value
     : earlierRevision(revisions, { desired, rollout });
-  if (found !== undefined && store.hasContents(found)) return found;
+  if (found !== undefined && store.revisions.hasContents(found)) return found;
   const known = [...new Set(revisions.map(({ value }) => value.number))].join(", ");
   const policy =
     `the cluster keeps the last ${MAX_REVISIONS}, and fewer if its storage for revisions is full`;

@@ -29,7 +29,7 @@ export async function findSingleWorkers(
 ): Promise<string[]> {
   const { nodeId: ownId, store, core, manager, network, signal } = options;
   const instances = core.replicas(application);
-  const earlier = store.revisions(application).flatMap(({ value }) => value.services);
+  const earlier = store.revisions.list(application).flatMap(({ value }) => value.services);
   const receivesTraffic = async ({ nodeId, workload: { id, sourceRequest } }: ListedInstance) => {
     const service = earlier.find(({ replicaIds }) => replicaIds.includes(id))?.service;
     if (service !== undefined && serviceExpectsTraffic(service)) return true;

@@ -19,7 +19,7 @@ import { AppDirectories, type AppDirectoriesOptions } from "../managed_directori
 import type { AppStore } from "../store/app_store.ts";
 
 export interface AppHomeNodesOptions {
-  store: AppDirectoriesOptions["store"] & Pick<AppStore, "groupWith" | "allDirectories" | "servesWith">;
+  store: AppDirectoriesOptions["store"] & Pick<AppStore, "groupWith" | "directories" | "servesWith">;
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
   /**
@@ -81,7 +81,7 @@ export class AppHomeNodes {
    * project's current path.
    */
   checkoutCommand(application: string): string {
-    return checkoutCommand(application, this.#options.store.folders(application).home);
+    return checkoutCommand(application, this.#options.store.directories.get(application).home);
   }
 
   /** Returns the managed directories of all other applications. */
@@ -106,7 +106,7 @@ export class AppHomeNodes {
    */
   volumesSharedWith(asking: string): SharedVolume[] {
     const { store, volumeRecords: { homes } } = this.#options;
-    return [...store.allDirectories()].flatMap(([application, stored]) => {
+    return [...store.directories.all()].flatMap(([application, stored]) => {
       if (application === asking || !stored.origins.some(({ isShared }) => isShared)) return [];
       const { origins, outdated } = new AppDirectories(this.#options).of(application);
       return origins.filter((each) => each.isShared && !each.isIncomplete).map(({ volume, dockerVolume }) =>

@@ -21,7 +21,7 @@ import { refusal } from "../validation/check_application.ts";
 
 export interface LeftVolumesOptions {
   nodeId: string;
-  store: Pick<AppStore, "folders">;
+  store: Pick<AppStore, "directories">;
   core: Pick<ClusterCore, "list" | "nodes" | "replicas" | "unreachable" | "isStopped">;
   volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
   network: Pick<PeerNetwork, "client">;
@@ -281,7 +281,7 @@ export class LeftVolumes {
     if (named === undefined) return undefined;
     const assigned = this.options.volumeRecords.homes.assigned(application);
     if (template!.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
-    const own = this.options.store.folders(application).home;
+    const own = this.options.store.directories.get(application).home;
     if (own?.node === named && pinnedDirectories(template!).length > 0) return { ...own, application };
     return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>
       !isLost && node === named &&

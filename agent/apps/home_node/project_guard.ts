@@ -27,7 +27,7 @@ import { checkMountRole, checkMounts, isOfNode } from "../validation/token_mount
 export interface ProjectGuardOptions {
   nodeId: string;
   nodeName: string;
-  store: Pick<AppStore, "allDirectories" | "record">;
+  store: Pick<AppStore, "directories" | "record">;
 }
 
 /** The context in which a change of an application is checked. */
@@ -75,7 +75,7 @@ export class ProjectGuard {
     }
     // Reject a directory that was checked out for another application. Deploying under the directory's
     // default name would start a second application without the data.
-    for (const [owner, other] of folders.home === undefined ? store.allDirectories() : []) {
+    for (const [owner, other] of folders.home === undefined ? store.directories.all() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
       if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
         throw refusal(

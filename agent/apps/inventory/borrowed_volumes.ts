@@ -83,7 +83,7 @@ function ownersOf(volumes: readonly string[], { store, core }: UserSources): Map
   return new Map(volumes.flatMap((name) => {
     // The record of an application that is down omits the volumes that are named after it.
     const namesake = ownerByName(name);
-    const isDown = !store.names.has(namesake) && store.allDirectories().has(namesake);
+    const isDown = !store.names.has(namesake) && store.directories.all().has(namesake);
     const [owner = isDown ? `application "${namesake}"` : undefined] = users
       .ofVolume({ id: name, name }, { except: "", directories: [] });
     return owner === undefined ? [] : [[name, owner] as const];

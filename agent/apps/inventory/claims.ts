@@ -23,7 +23,7 @@ import { refusal } from "../validation/check_application.ts";
 import { variantsOf } from "../volumes/app_volumes.ts";
 
 export interface ClaimSources {
-  store: Pick<AppStore, "folders" | "releases" | "revisions" | "hasRecordsForRedeploy">;
+  store: Pick<AppStore, "directories" | "releases" | "revisions" | "hasRecordsForRedeploy">;
   volumeRecords: Pick<VolumeRecords, "registers">;
   /** A revision that is about to be stored. */
   next?: AppRevision;
@@ -34,8 +34,10 @@ export interface ClaimSources {
  * the stored list with those found in the application's revisions.
  */
 export function claimsOf(application: string, { store, volumeRecords, next }: ClaimSources): AppClaims {
-  const { claims: stored = create(AppClaimsSchema), origins, keptBackup } = store.folders(application);
-  const revisions = [...next ? [next] : [], ...store.revisions(application).map(({ value }) => value)];
+  const { claims: stored = create(AppClaimsSchema), origins, keptBackup } = store.directories.get(
+    application,
+  );
+  const revisions = [...next ? [next] : [], ...store.revisions.list(application).map(({ value }) => value)];
   const services = revisions.flatMap((revision) => revision.services.flatMap(variantsOf));
   const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
   const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
@@ -61,7 +63,7 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
     externalVolumes: [...external].sort(),
     declaredVolumeIds: declared.map(({ id }) => id).sort(),
     secrets: foreignNames(application, secrets),
-    convertedPaths: convertedPathsOf(store.folders(application)),
+    convertedPaths: convertedPathsOf(store.directories.get(application)),
   });
 }
 
@@ -90,9 +92,13 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
  */
 export function checkExternalShares(
   { externalVolumes }: Service,
-  { store, application, action }: { store: Pick<AppStore, "folders">; application: string; action: string },
+  { store, application, action }: {
+    store: Pick<AppStore, "directories">;
+    application: string;
+    action: string;
+  },
 ): void {
-  const shares = externalVolumes.length > 0 ? store.folders(application).claims?.externalShares : [];
+  const shares = externalVolumes.length > 0 ? store.directories.get(application).claims?.externalShares : [];
   const share = shares?.find(({ volume }) => externalVolumes.includes(volume));
   if (share === undefined) return;
   const remedy = 'deploy with "hypercore up", or define the volume with driver_opts';

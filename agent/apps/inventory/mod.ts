@@ -79,7 +79,7 @@ export class AppInventory {
     // A volume is outdated if its data has been migrated back to Docker. Search the records of all
     // applications for such volumes, because another application that mounts the same volume may have done
     // that migration.
-    const records = [...store.allDirectories()];
+    const records = [...store.directories.all()];
     const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({
       ...each,
@@ -117,12 +117,12 @@ export class AppInventory {
     const registers = volumeRecords.registers();
     const byId = new Map(registers.map((each) => [each.id, each]));
     const byStem = Map.groupBy(registers, ({ name }) => stemOf(name));
-    const names = [...new Set([...byStem.keys(), ...store.allDirectories().keys()])]
+    const names = [...new Set([...byStem.keys(), ...store.directories.all().keys()])]
       .filter((name) => !store.names.has(name) && store.isKnown(name));
     const down = new Map<string, InventoryVolume[]>();
     let others: OtherUsers | undefined;
     for (const application of names.sort()) {
-      const { claims, origins, keptBackup } = store.folders(application);
+      const { claims, origins, keptBackup } = store.directories.get(application);
       const ids = [...claims?.declaredVolumeIds ?? [], ...keptBackup?.volumeIds ?? []];
       const recorded = [
         ...claims?.volumes ?? [],
@@ -153,7 +153,7 @@ export class AppInventory {
   /** Returns the latest migration of an application from Docker; undefined if there was none. */
   migration(application: string): DockerMigration | undefined {
     const { store, volumeRecords } = this.#options;
-    const stored = store.folders(application).dockerMigration;
+    const stored = store.directories.get(application).dockerMigration;
     const home = volumeRecords.homes.assigned(application);
     if (stored !== undefined || !home?.isMovedIn) return stored;
     // Version 0.4.0 did not record when the application was migrated from Docker. Use the time at which this
@@ -195,7 +195,7 @@ export class AppInventory {
   #volumesAmong(application: string, candidates: Register[]): InventoryVolume[] {
     const { store, appVolumes, backupRecords } = this.#options;
     const claims = claimsOf(application, { store, volumeRecords: { registers: () => candidates } });
-    const { volumes: directories, origins, outdated } = store.folders(application);
+    const { volumes: directories, origins, outdated } = store.directories.get(application);
     const used = store.names.has(application) ? appVolumes.used(application) : [];
     const usedIds = new Set(used.map(({ id }) => id));
     const isListed = this.listsName(application, claims);
@@ -241,7 +241,8 @@ export class AppInventory {
   #downWithoutClaims(): string[] {
     const { store } = this.#options;
     return store.knownNames().filter((name) =>
-      !store.names.has(name) && store.hasRecordsForRedeploy(name) && store.folders(name).claims === undefined
+      !store.names.has(name) && store.hasRecordsForRedeploy(name) &&
+      store.directories.get(name).claims === undefined
     ).sort();
   }
 
@@ -274,7 +275,7 @@ export class AppInventory {
     if (migration === undefined || migration.isPurged || enrolled.isDenied(migration.nodeId)) {
       return undefined;
     }
-    const { origins, outdated } = store.folders(application);
+    const { origins, outdated } = store.directories.get(application);
     const { externalVolumes } = claimsOf(application, this.#options);
     const copied = origins.filter(({ dockerVolume, isIncomplete }) => dockerVolume !== "" && !isIncomplete);
     const shared = origins.filter(({ volume, isShared }) => isShared || externalVolumes.includes(volume));
@@ -291,17 +292,17 @@ export class AppInventory {
     const { store, enrolled } = this.#options;
     const byName = Map.groupBy(enrolled.everyone, ({ name }) => name);
     const isLost = (node: string) => byName.get(node)?.every(({ id }) => enrolled.isDenied(id));
-    const ofOthers = [...store.allDirectories()].flatMap(([name, directories]) =>
+    const ofOthers = [...store.directories.all()].flatMap(([name, directories]) =>
       name === application ? [] : convertedPathsOf(directories)
     );
-    return convertedPathsOf(store.folders(application))
+    return convertedPathsOf(store.directories.get(application))
       .filter(({ node }) => !isLost(node))
       .filter(({ node, path }) => !ofOthers.some((other) => other.node === node && other.path === path));
   }
 
   #plainDirectories(application: string, managed: readonly ManagedDirectory[]) {
     const { store, folders } = this.#options;
-    const { home, volumes, outdated } = store.folders(application);
+    const { home, volumes, outdated } = store.directories.get(application);
     const uses = folders.uses().filter(({ owner }) => owner === application);
     const all = [
       ...home === undefined ? [] : [{ node: home.node, path: home.folder }],

@@ -38,10 +38,14 @@ class Records {
       knownNames: () => [...this.imageVersions],
       hasRecordsForRedeploy: (name: string) => this.imageVersions.has(name),
       isKnown: (name: string) => this.revisions.has(name) || this.folders.has(name),
-      revisions: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
+      revisions: {
+        list: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
+      },
       releases: (name: string) => this.revisions.get(name)?.services ?? [],
-      folders: (name: string) => this.folders.get(name) ?? create(AppFoldersSchema),
-      allDirectories: () => this.#listed(this.folders),
+      directories: {
+        get: (name: string) => this.folders.get(name) ?? create(AppFoldersSchema),
+        all: () => this.#listed(this.folders),
+      },
     },
     core: { list: () => [], unreachable: () => [] },
     enrolled: { isDenied: (id: string) => id === "lost", everyone: [{ id: "lost", name: "n9" }] },

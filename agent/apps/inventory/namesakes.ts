@@ -13,7 +13,7 @@ import { jobName } from "../../spec/replica_name.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import type { AppStore } from "../store/app_store.ts";
 
-type Store = Pick<AppStore, "names" | "releases" | "folders">;
+type Store = Pick<AppStore, "names" | "releases" | "directories">;
 
 /** Returns the namesakes of a resource, deployed or down. Set-aside data has the namesakes of its volume. */
 export function namesakesOf(name: string, store: Store): string[] {
@@ -48,7 +48,7 @@ export function ownersOfWorkload(name: string, store: Omit<Store, "folders">): s
 }
 
 function resourcesOf(application: string, store: Store): string[] {
-  const { volumes = [], secrets = [] } = store.folders(application).claims ?? {};
+  const { volumes = [], secrets = [] } = store.directories.get(application).claims ?? {};
   const releases = store.names.has(application) ? store.releases(application) : [];
   return [...volumes, ...secrets, ...releases.flatMap(({ service }) => requestedBy(service!.template!))];
 }

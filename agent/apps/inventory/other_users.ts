@@ -15,9 +15,10 @@ import { owningApplication } from "../../spec/replica_name.ts";
 import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { variantsOf } from "../volumes/app_volumes.ts";
+import type { StoredDirectories } from "../store/directories.ts";
 
 export interface UserSources {
-  store: Pick<AppStore, "names" | "allDirectories" | "releases">;
+  store: Pick<AppStore, "names" | "releases"> & { directories: Pick<StoredDirectories, "all"> };
   core: Pick<ClusterCore, "list">;
 }
 
@@ -52,7 +53,7 @@ export class OtherUsers {
         owner: name,
       }))
     );
-    const records = store.allDirectories();
+    const records = store.directories.all();
     const recorded = [...records].map(([name, directories]) => recordedUse(name, directories));
     const ownerOfSchedule = (request: VmSpawnRequest) => {
       const application = ownerByName(namesUsedBy(request).at(0) ?? "");

@@ -72,7 +72,7 @@ export class ReplicaStops {
       );
     }
     const revision = store.rollout(name)?.value.serving || record.revision;
-    const all = store.revision(name, revision)?.services.map(({ service }) => service!);
+    const all = store.revisions.get(name, revision)?.services.map(({ service }) => service!);
     if (all === undefined) throw notReceived(action, revision);
     for (const service of services) findService(all, service, action);
     // Include the replicas of all revisions, because several can be running, for example after a failed
@@ -105,7 +105,7 @@ export class ReplicaStops {
       skipsDependencies?: boolean;
     },
   ): AsyncGenerator<RolloutMessage> {
-    const releases = this.#options.store.revision(name, revision)?.services ?? [];
+    const releases = this.#options.store.revisions.get(name, revision)?.services ?? [];
     const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service!);
     const wanted = skipsDependencies ? services : withDependencies(active, services);
     for (const stage of inStages(active.filter(({ name }) => wanted.includes(name)))) {
@@ -139,7 +139,9 @@ export class ReplicaStops {
     },
   ): Promise<boolean> {
     const { store, watcher } = this.#options;
-    const release = store.revision(name, revision)?.services.find((each) => each.service!.name === service);
+    const release = store.revisions.get(name, revision)?.services.find((each) =>
+      each.service!.name === service
+    );
     const endMs = performance.now() + READY_MS;
     for (;;) {
       const observed = this.#observe(name);

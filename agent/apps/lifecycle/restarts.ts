@@ -92,7 +92,7 @@ export class Restarts {
     // Wait until the rules for published ports are installed, because the client may connect at once.
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
-    const problems = problemsOf(store.revision(application, key)?.services ?? [], this.#observe(run));
+    const problems = problemsOf(store.revisions.get(application, key)?.services ?? [], this.#observe(run));
     const warnings = problem === undefined
       ? [...problems.map(({ text }) => text), ...this.#unseenEdits(run), ...unstored]
       : [];
@@ -172,7 +172,7 @@ export class Restarts {
         `no rollout has succeeded yet; "${commandLine`hypercore start ${application}`}" tries again`,
       );
     }
-    const revision = store.revision(application, key);
+    const revision = store.revisions.get(application, key);
     if (revision === undefined) throw notReceived(action, key);
     return revision.services;
   }

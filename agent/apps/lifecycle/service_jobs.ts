@@ -99,7 +99,7 @@ export class ServiceJobs {
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);
     const key = store.rollout(name)?.value.serving || record.revision;
-    const revision = store.revision(name, key);
+    const revision = store.revisions.get(name, key);
     if (revision === undefined) throw notReceived(action, key);
     const [given] = application.services;
     const releases = revision.services;
@@ -130,7 +130,7 @@ export class ServiceJobs {
     const id = newId();
     const job = create(ServiceReleaseSchema, { service, replicaIds: [id] });
     warnings.push(...this.#options.dataHistory.check(name, [job], { ...options, action }));
-    await store.addContents(name, keyed.contents);
+    await store.revisions.addContents(name, keyed.contents);
     const tied = withHomeTies([service], this.#options.volumeRecords.homes.assigned(name));
     const [mirrored] = withCopies(tied, {
       copies: revision.copies ?? 0,
@@ -192,7 +192,7 @@ export class ServiceJobs {
       // command-line flags add for this one run.
       const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
       const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
-      if (sources.choices.length === 0) await store.putDirectories(application, { ...next, mounts });
+      if (sources.choices.length === 0) await store.directories.put(application, { ...next, mounts });
       return guarded;
     } finally {
       await lock.release(nodeId);

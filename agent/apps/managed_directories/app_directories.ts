@@ -20,7 +20,7 @@ import { refusal } from "../validation/check_application.ts";
 import { guardsWith } from "../core/present_data.ts";
 
 export interface AppDirectoriesOptions {
-  store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision">;
+  store: Pick<AppStore, "releases" | "directories" | "rollout" | "revisions">;
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
@@ -65,7 +65,7 @@ export class AppDirectories {
     // Count the volumes of the serving revision as existing, because the record of a new volume may not have
     // reached this node yet.
     const served = volumesOf(
-      store.revision(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
+      store.revisions.get(application, store.rollout(application)?.value.serving ?? "")?.services ?? [],
     );
     const mounts = guardsWith(services, { ...stored, application, origins: kept }).filter(({ volume }) =>
       (existing.has(volume) || served.includes(volume)) &&
@@ -80,7 +80,7 @@ export class AppDirectories {
    */
   ofNodes(application: string): Directories {
     const { store, volumeRecords } = this.#options;
-    const record = store.folders(application);
+    const record = store.directories.get(application);
     const outdated = Object.entries(record.outdated).filter(([name, id]) =>
       volumeRecords.holders(name).some((each) => each.id === id)
     );
@@ -128,11 +128,11 @@ export class AppDirectories {
  */
 export function requireCompleteVolumes(
   volumes: readonly string[],
-  { own, ...options }: AppDirectoriesOptions & { store: Pick<AppStore, "allDirectories">; own?: string },
+  { own, ...options }: AppDirectoriesOptions & { store: Pick<AppStore, "directories">; own?: string },
 ): void {
   const find = ({ origins }: Directories) =>
     origins.find(({ volume, isIncomplete }) => isIncomplete && volumes.includes(volume));
-  for (const [application, stored] of volumes.length > 0 ? options.store.allDirectories() : []) {
+  for (const [application, stored] of volumes.length > 0 ? options.store.directories.all() : []) {
     const found = application !== own && find(stored) && find(new AppDirectories(options).of(application));
     if (!found) continue;
     const reason =
@@ -145,11 +145,11 @@ export function requireCompleteVolumes(
 export function requireCurrentVolumes(
   volumes: readonly string[],
   { own, store, volumeRecords }: AppDirectoriesOptions & {
-    store: Pick<AppStore, "allDirectories">;
+    store: Pick<AppStore, "directories">;
     own: string;
   },
 ): void {
-  for (const [application, { outdated }] of volumes.length > 0 ? store.allDirectories() : []) {
+  for (const [application, { outdated }] of volumes.length > 0 ? store.directories.all() : []) {
     const name = volumes.find((each) =>
       Object.hasOwn(outdated, each) && volumeRecords.holders(each).some(({ id }) => id === outdated[each])
     );

@@ -20,9 +20,9 @@ function directoriesOf(
   );
   return new AppDirectories(fake<AppDirectoriesOptions>({
     store: {
-      folders: () => stored,
+      directories: { get: () => stored },
       releases: () => releases,
-      revision: () => undefined,
+      revisions: { get: () => undefined },
       rollout: () => undefined,
     },
     volumeRecords: { holders: () => exists ? [{ name: "shop.a" }] : [] },
@@ -62,7 +62,7 @@ Deno.test("an application cannot start on a volume that another one has migrated
       [volume],
       fake<Parameters<typeof requireCurrentVolumes>[1]>({
         own: "blog",
-        store: { allDirectories: () => returned },
+        store: { directories: { all: () => returned } },
         volumeRecords: { holders: () => [{ id }] },
       }),
     );

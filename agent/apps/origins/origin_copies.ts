@@ -23,7 +23,7 @@ import { checkSources } from "./next_record.ts";
 
 export interface OriginCopiesOptions extends AppDirectoriesOptions {
   nodeId: string;
-  store: AppDirectoriesOptions["store"] & Pick<AppStore, "putDirectories" | "record">;
+  store: AppDirectoriesOptions["store"] & Pick<AppStore, "directories" | "record">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -146,7 +146,7 @@ export class OriginCopies {
     const lock = await appLocks.take(application, call);
     try {
       const directories = await next(new AppDirectories(this.#options).of(application));
-      if (directories !== undefined) await store.putDirectories(application, directories);
+      if (directories !== undefined) await store.directories.put(application, directories);
     } finally {
       await lock.release(nodeId);
     }

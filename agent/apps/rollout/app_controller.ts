@@ -155,7 +155,7 @@ export class AppController implements Disposable {
         log.info("starting a replica", { application, service: request.replica?.service, id });
         // After a failed rollout, the serving revision may still bind-mount directories that have since
         // become managed directories. Mount their volumes instead.
-        const managed = this.#options.store.folders(application).volumes.filter(({ volume }) =>
+        const managed = this.#options.store.directories.get(application).volumes.filter(({ volume }) =>
           !request.replica?.isGlobal && this.#options.view.primariesOf([volume]).length > 0
         );
         const placed = await placer.place(withManagedMounts(request, managed), {
@@ -222,7 +222,9 @@ export class AppController implements Disposable {
     // it.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
     await Promise.all(crashing.map((instance) => this.#stopInPlace(application, instance)));
-    if (partial !== undefined) await store.putPartial(application, { key: rollout.serving, value: partial });
+    if (partial !== undefined) {
+      await store.revisions.putPartial(application, { key: rollout.serving, value: partial });
+    }
     await store.putRollout(application, { ...rollout, logs }, before);
     if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
     const number = numberOf(rollout.revision);
@@ -255,7 +257,7 @@ export class AppController implements Disposable {
     { revision, servingIds }: Pick<AppRollout, "revision" | "servingIds">,
   ) {
     const { store, view } = this.#options;
-    const outdated = store.revision(application, revision)?.services.flatMap((each) =>
+    const outdated = store.revisions.get(application, revision)?.services.flatMap((each) =>
       Object.keys(each.outdated)
     );
     const requests = view.replicas(application).filter(({ workload: { id } }) =>
@@ -265,7 +267,7 @@ export class AppController implements Disposable {
     const digests = new Map(
       requests.map(({ replica, imageDigest }) => [replica?.service ?? "", imageDigest]),
     );
-    await store.pinImages(application, revision, digests);
+    await store.revisions.pinImages(application, revision, digests);
   }
 
   async #logs(id: string): Promise<string> {
@@ -302,7 +304,8 @@ export class AppController implements Disposable {
   /** Returns the client that created the desired revision, for the audit logs of other nodes. */
   #author(application: string): string | undefined {
     const { store } = this.#options;
-    return store.revision(application, store.record(application)?.revision ?? "")?.createdBy || undefined;
+    return store.revisions.get(application, store.record(application)?.revision ?? "")?.createdBy ||
+      undefined;
   }
 }
 
@@ -337,7 +340,7 @@ export class LiveAppsView implements AppsView {
   record = (application: string) => this.#options.store.record(application);
   origin = (application: string) => this.#options.store.origin(application);
   rollout = (application: string) => this.#options.store.rollout(application);
-  revision = (application: string, key: string) => this.#options.store.revision(application, key);
+  revision = (application: string, key: string) => this.#options.store.revisions.get(application, key);
   replicas = (application: string) => this.#options.core.replicas(application);
   isStopped = (id: string) => this.#options.core.isStopped(id);
   declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);

@@ -150,7 +150,7 @@ async function settle(
     checkPatience(): void;
   },
 ): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
-  const services = store.revision(name, revision)?.services ?? [];
+  const services = store.revisions.get(name, revision)?.services ?? [];
   const slots = new Set(
     desiredReplicas({ services }).map(({ release, slot }) => `${release.service!.name} ${slot}`),
   );
@@ -221,7 +221,7 @@ function* newSteps(
   const serving = store.rollout(name)?.value.servingIds ?? [];
   const instances = new Map(core.replicas(name).map((instance) => [instance.workload.id, instance]));
   const releases = new Map(
-    store.revision(name, revision)?.services.map((release) => [release.service!, release]),
+    store.revisions.get(name, revision)?.services.map((release) => [release.service!, release]),
   );
   const services = inOrder([...releases.keys()]).map((service) => releases.get(service)!);
   for (const { id, slot, release } of desiredReplicas({ services })) {

@@ -29,7 +29,8 @@ import { copiesOf, isMirrored, mirrorState } from "../../storage/volumes/core/mi
 import { type NodeReach, reachOf } from "../../storage/volumes/core/node_reach.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { publishedUrl } from "../../workloads/routes.ts";
-import type { AppStore, StoredRevision } from "../store/app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { StoredRevision } from "../store/revisions.ts";
 import { variantsOf } from "../volumes/app_volumes.ts";
 import { specOf } from "../validation/check_application.ts";
 import { Downtimes } from "../core/downtimes.ts";
@@ -91,10 +92,10 @@ export class AppStates {
     const { store, core } = this.#options;
     const rollout = store.rollout(name)?.value;
     return this.#downtimes.observe(name, {
-      services: store.revision(name, rollout?.serving ?? "")?.services ?? [],
+      services: store.revisions.get(name, rollout?.serving ?? "")?.services ?? [],
       observed: observe(core.replicas(name).map(reportedInstance), rollout),
       stoppedForUpdate: rollout?.phase === "rolling"
-        ? store.revision(name, rollout.revision)?.stoppedServices
+        ? store.revisions.get(name, rollout.revision)?.stoppedServices
         : [],
       nowMs: performance.now(),
     });
@@ -105,7 +106,7 @@ export class AppStates {
     const record = store.record(name);
     if (record === undefined) return undefined;
     const rollout = store.rollout(name)?.value;
-    const shown = store.revision(name, rollout?.serving || record.revision);
+    const shown = store.revisions.get(name, rollout?.serving || record.revision);
     const instances = core.replicas(name).map(reportedInstance);
     const observed = observe(instances, rollout);
     const services = (shown?.services ?? []).map((release) => ({
@@ -193,7 +194,7 @@ export class AppStates {
 
   #revisions(name: string): RevisionState[] {
     const { store } = this.#options;
-    const revisions = store.revisions(name).filter(({ key }) => !isPartial(key));
+    const revisions = store.revisions.list(name).filter(({ key }) => !isPartial(key));
     const rollout = store.rollout(name)?.value;
     const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
     const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
@@ -319,7 +320,9 @@ export class AppUrls {
     const { store, manager, floatingAddress } = this.#options;
     const rollout = store.rollout(application)?.value;
     const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
-    const services = (store.revision(application, key ?? "")?.services ?? []).map(({ service }) => service!)
+    const services = (store.revisions.get(application, key ?? "")?.services ?? []).map(({ service }) =>
+      service!
+    )
       .filter((service) => replicaCount(service) > 0).map((service) => ({
         ...specOf(service),
         name: service.name,

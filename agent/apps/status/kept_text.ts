@@ -40,12 +40,12 @@ export function keptText(
   // There is nothing to report unless the rollout has failed. Nor is there after a failed migration from
   // Docker (`isWithheld`), because the whole application is then removed.
   if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
-  const serving = store.revision(application, rollout.serving);
+  const serving = store.revisions.get(application, rollout.serving);
   const complete = lastComplete(rollout.serving, serving);
-  const oldIds = new Set(desiredReplicas(store.revision(application, complete)).map(({ id }) => id));
+  const oldIds = new Set(desiredReplicas(store.revisions.get(application, complete)).map(({ id }) => id));
   const instances = core.replicas(application);
   const observed = observe(instances, rollout);
-  const failed = store.revision(application, rollout.revision) ?? { services: [] };
+  const failed = store.revisions.get(application, rollout.revision) ?? { services: [] };
   const survivors = survivorsOf(failed, rollout, instances)
     .filter(({ replicaIds }) => stateOf(replicaIds, observed) === "running");
   const newIds = ({ replicaIds }: ServiceRelease) => replicaIds.filter((id) => !oldIds.has(id));
@@ -60,7 +60,7 @@ export function keptText(
   const others = kept.length < serving!.services.length
     ? `; the other services are rolled back to revision ${number}`
     : "";
-  const update = store.revisions(application).findLast(({ key }) => numberOf(key) > number)?.value ??
+  const update = store.revisions.list(application).findLast(({ key }) => numberOf(key) > number)?.value ??
     serving!;
   const before = new Date(Number(update.createdAtMs)).toISOString();
   const rollback = commandLine`hypercore rollback ${application} ${number}`;

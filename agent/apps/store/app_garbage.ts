@@ -8,7 +8,8 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
 import type { Principal } from "../../rpc/principal.ts";
-import type { AppStore, Growth } from "./app_store.ts";
+import type { AppStore } from "./app_store.ts";
+import type { Growth } from "./revisions.ts";
 import { refusal } from "../validation/check_application.ts";
 import { CLEANUP_END, CLEANUP_START, MAX_REVISIONS, ORPHAN_MS } from "../core/limits.ts";
 import {
@@ -94,7 +95,7 @@ export class AppGarbage {
 
   constructor(options: AppGarbageOptions) {
     this.#options = options;
-    options.store.watchRemovals((name, removed) => {
+    options.store.revisions.watchRemovals((name, removed) => {
       // If records were deleted that the application still needs, restore them one at a time, in order. The
       // order matters, because a stored file counts as needed only once the revision that refers to the file
       // is back.
@@ -115,18 +116,18 @@ export class AppGarbage {
   async collect(application: string): Promise<void> {
     const { store, nowMs } = this.#options;
     await this.#whileUnchanged(application, async () => {
-      const holdings = store.holdings(application);
+      const holdings = store.revisions.holdings(application);
       if (holdings === undefined) return;
       const { revisions, contents } = garbageOf(holdings, nowMs());
       const mounted = new Set(this.#mountedContents(application));
-      await store.removeParts(application, {
+      await store.revisions.removeParts(application, {
         revisions,
         contents: contents.filter((key) => !mounted.has(key)),
       });
     });
     if (Math.abs(nowMs() - this.#searchedMs) >= SEARCH_MS) {
       this.#searchedMs = nowMs();
-      await store.removeOrphans(nowMs() - ORPHAN_MS);
+      await store.revisions.removeOrphans(nowMs() - ORPHAN_MS);
     }
     const excess = (share: number) => excessOf((quota) => store.level(quota), share);
     if (this.#isEvicting || !isLacking(excess(CLEANUP_START))) return;
@@ -212,10 +213,10 @@ export class AppGarbage {
     const result = { ...before };
     const { lack } = before;
     const quotas = EVICTED_QUOTAS.filter((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
-    for (const name of store.largestHolders(quotas)) {
+    for (const name of store.revisions.largestHolders(quotas)) {
       if (!isLacking(result.lack)) break;
       const spared = sparesOthers && name !== locked ? Math.max(least, 1) : least;
-      if (spared > 0 && store.names.has(name) && store.revisionCount(name) <= spared + 1) continue;
+      if (spared > 0 && store.names.has(name) && store.revisions.count(name) <= spared + 1) continue;
       // Yield to the event loop, because decoding the revisions of many applications would block the agent's
       // other work.
       await nextTurn();
@@ -223,7 +224,7 @@ export class AppGarbage {
       const evict = async () => {
         const eviction = plan();
         if (eviction === undefined) return;
-        if (!isDryRun) await store.removeParts(name, eviction);
+        if (!isDryRun) await store.revisions.removeParts(name, eviction);
         result.lack = eviction.lack;
         result.removed += eviction.revisions.length;
       };
@@ -242,7 +243,7 @@ export class AppGarbage {
     options: Pick<EvictionOptions, "lack" | "spared">,
   ): Garbage & { lack: QuotaSpace } | undefined {
     const { store, core, nowMs } = this.#options;
-    const holdings = store.holdings(name);
+    const holdings = store.revisions.holdings(name);
     if (holdings === undefined) return undefined;
     // Keep the revisions of all live replicas. A replica from a superseded update may still be serving, and
     // needs its revision to restart.
@@ -286,7 +287,8 @@ export class AppGarbage {
   async #restore(name: string, removed: StoredRecord): Promise<void> {
     const { store, nodeId } = this.#options;
     const isReserved = [...this.#reserved].some((keys) => keys.includes(removed.key));
-    const isNeeded = isReserved || (store.origin(name)?.writer === nodeId && store.needs(name, removed.key));
-    if (isNeeded) await store.restore(removed);
+    const isNeeded = isReserved ||
+      (store.origin(name)?.writer === nodeId && store.revisions.needs(name, removed.key));
+    if (isNeeded) await store.revisions.restore(removed);
   }
 }

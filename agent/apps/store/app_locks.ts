@@ -5,7 +5,7 @@ import type { AppStore } from "./app_store.ts";
 import { refusal } from "../validation/check_application.ts";
 
 export interface AppLocksOptions {
-  store: Pick<AppStore, "keysOf" | "missingOf">;
+  store: Pick<AppStore, "keysOf" | "revisions">;
   locks: Pick<Locks, "take">;
   recordSync: Pick<RecordSync, "catchUp">;
 }
@@ -35,7 +35,7 @@ export class AppLocks {
     }
     if (lock.changedOn !== undefined) {
       await recordSync.catchUp(lock.changedOn, store.keysOf(name));
-      await recordSync.catchUp(lock.changedOn, store.missingOf(name));
+      await recordSync.catchUp(lock.changedOn, store.revisions.missingOf(name));
     }
     return lock;
   }

@@ -11,7 +11,8 @@ import type { ChangeOptions } from "../changes/types.ts";
 import { withKeyedNames } from "../changes/content_names.ts";
 import type { AppGarbage } from "../store/app_garbage.ts";
 import type { AppLocks } from "../store/app_locks.ts";
-import type { AppStore, StoredRevision } from "../store/app_store.ts";
+import type { AppStore } from "../store/app_store.ts";
+import type { StoredRevision } from "../store/revisions.ts";
 import { notFound, notReceived, refusal } from "../validation/check_application.ts";
 import { outcomeOf } from "../rollout/rollout_stream.ts";
 import { requireRoot } from "../validation/token_changes.ts";
@@ -80,9 +81,9 @@ export async function applySourceChanges(
   for (const { workload, changes } of replicas) {
     await manager.changeSources(workload, { changes, isDryRun: true });
   }
-  const { added } = store.growthOf(name, desired, keyed.contents);
+  const { added } = store.revisions.growthOf(name, desired, keyed.contents);
   using _capacity = await garbage.reserve(name, { added, contents: [] }, options);
-  await store.addContents(name, keyed.contents);
+  await store.revisions.addContents(name, keyed.contents);
   if (!options.keepsRevisions) await changeRecords(name, { store, changesOf });
   // Update the replicas' containers last. If this call is interrupted, the caller inspects the containers to
   // find out whether it must repeat the call.
@@ -93,16 +94,16 @@ async function changeRecords(
   name: string,
   { store, changesOf }: { store: AppStore; changesOf: ChangesOf },
 ): Promise<void> {
-  for (const stored of store.revisions(name)) {
+  for (const stored of store.revisions.list(name)) {
     const changed = withChangedServices(stored.value, changesOf);
-    if (changed !== stored.value) await store.replaceRevision(name, { key: stored.key, value: changed });
+    if (changed !== stored.value) await store.revisions.replace(name, { key: stored.key, value: changed });
   }
-  const directories = store.folders(name);
+  const directories = store.directories.get(name);
   const rootMounts = directories.rootMounts.map((each) => ({
     ...each,
     mount: withSource(each.mount!, changesOf(each.service)),
   }));
-  await store.putDirectories(name, { ...directories, rootMounts });
+  await store.directories.put(name, { ...directories, rootMounts });
 }
 
 /**
@@ -121,7 +122,7 @@ function changeableRevision(
   if (outcomeOf(name, record.revision, store) === undefined) {
     throw refusal(action, "precondition", "it is rolling out; wait until the rollout has finished");
   }
-  const value = store.revision(name, record.revision);
+  const value = store.revisions.get(name, record.revision);
   if (value === undefined) throw notReceived(action, record.revision);
   for (const { isSelf, nodeName, workload } of core.replicas(name)) {
     const { service } = workload.sourceRequest!.replica!;

@@ -178,7 +178,7 @@ export class StoredCopies implements AsyncDisposable {
     const { store, log } = this.#options;
     if (edited.length === 0) return;
     const key = store.record(application)!.revision;
-    const value = store.revision(application, key);
+    const value = store.revisions.get(application, key);
     if (value === undefined) throw refusal(action, "unavailable", "this node lacks its latest revision");
     const contents = new Map<string, Content>();
     const changes = edited.map(({ service, mount, content }): SourceEdit => {
@@ -240,7 +240,7 @@ export class StoredCopies implements AsyncDisposable {
     const file = files.find(({ target }) => target === mount.target);
     if (file === undefined || content === undefined) return false;
     const { data, access: { uid, gid, mode }, isDirectory } = content;
-    const stored = this.#options.store.content(file.record);
+    const stored = this.#options.store.revisions.content(file.record);
     return file.uid === uid && file.gid === gid && file.mode === mode && file.isDirectory === isDirectory &&
       stored?.length === data.length && stored.every((byte, at) => byte === data[at]);
   }
@@ -254,7 +254,7 @@ export class StoredCopies implements AsyncDisposable {
         const mounts = copiedMounts(workload.record.request, nodeName);
         const template = mounts.length === 0 ? undefined : store.templateOf(application, workload.id);
         if (template === undefined || !workload.record.isComplete) return [];
-        const deployed = store.folders(application).rootMounts.map(({ mount }) => mount!);
+        const deployed = store.directories.get(application).rootMounts.map(({ mount }) => mount!);
         const allowed = copiedMounts({ mounts: deployed }, nodeName).map(({ source }) => source);
         return mounts.map((mount) => ({
           workload,

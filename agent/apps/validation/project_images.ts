@@ -26,7 +26,7 @@ interface ServiceOfRequest {
 export function checkProjectImages(
   request: VmSpawnRequest,
   { store, client, service }: {
-    store: { allDirectories(): ReadonlyMap<string, AppFolders> };
+    store: { directories: { all(): ReadonlyMap<string, AppFolders> } };
     client?: Principal;
     service?: ServiceOfRequest;
   },
@@ -35,7 +35,8 @@ export function checkProjectImages(
   const own = service?.before === undefined ? [] : builtImagesOf(service.before).map(repositoryOf);
   if (service !== undefined) own.push(builtImage(service.application, service.name));
   const found = builtImagesOf(request).find((image) =>
-    !own.includes(repositoryOf(image)) && store.allDirectories().get(ownerOfImage(image)!)?.home !== undefined
+    !own.includes(repositoryOf(image)) &&
+    store.directories.all().get(ownerOfImage(image)!)?.home !== undefined
   );
   if (found === undefined) return;
   throw refusal(

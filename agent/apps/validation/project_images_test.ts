@@ -12,7 +12,7 @@ Deno.test("the role operate gives a service only those builds of a project that 
   ]);
   const check = (imageRef: string, { before = "worker:1" } = {}): void =>
     checkProjectImages(create(VmSpawnRequestSchema, { imageRef }), {
-      store: { allDirectories: () => folders },
+      store: { directories: { all: () => folders } },
       client: { name: "ci", role: "operate" },
       service: {
         application: "shop",

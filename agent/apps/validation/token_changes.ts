@@ -40,10 +40,10 @@ interface Store extends StoredMounts {
  */
 export function checkAuthor(
   name: string,
-  { store, client, action, definesServices }: Author & { store: Pick<Store, "folders" | "record"> },
+  { store, client, action, definesServices }: Author & { store: Pick<Store, "directories" | "record"> },
 ): void {
   if (isRoot(client)) return;
-  const { home } = store.folders(name);
+  const { home } = store.directories.get(name);
   if (home === undefined) return;
   const isDeployed = store.record(name)?.isRemoving === false;
   if (isDeployed && !definesServices) return;
@@ -70,7 +70,11 @@ export function checkReleases(
   const affected = releases.filter((release) =>
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)
   );
-  checkMounts(affected.map(({ service }) => service!), { store, folders: store.folders(name), action });
+  checkMounts(affected.map(({ service }) => service!), {
+    store,
+    folders: store.directories.get(name),
+    action,
+  });
   for (const { service } of affected) {
     const before = earlier.find((each) => each.service!.name === service!.name)?.service?.template;
     checkProjectImages(service!.template!, {

@@ -27,12 +27,11 @@ const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
  * checks.
  */
 export interface StoredMounts {
-  folders(name: string): AppFolders;
-  allDirectories(): Map<string, AppFolders>;
+  directories: { get(name: string): AppFolders; all(): Map<string, AppFolders> };
   releases(name: string): ServiceRelease[];
 }
 
-type Store = Pick<StoredMounts, "allDirectories">;
+type Store = Pick<StoredMounts, "directories">;
 
 interface Asking {
   store: Store;
@@ -48,7 +47,7 @@ export function checkMounts(
   services: readonly Service[],
   { store, folders, action }: { store: Store; folders: AppFolders; action: string },
 ): void {
-  const byName = store.allDirectories();
+  const byName = store.directories.all();
   const all = [folders, ...byName.values()];
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name);
@@ -87,7 +86,7 @@ function checkProjectFiles(
   { store, client }: Asking,
 ): void {
   if (isRoot(client) || mounts.length + files.length === 0) return;
-  const byName = store.allDirectories();
+  const byName = store.directories.all();
   const all = [...byName.values()];
   const found = mounts.find((mount) => reachesProject(mount, all))?.source ??
     files.find(({ record }) => isCopyOfHome(record, byName))?.record;
@@ -117,7 +116,7 @@ export function checkMountRole(
     throw refusal("use a service that mounts /", "denied", reason);
   }
   if (folders.trustsTokens) return;
-  const all = [folders, ...store.allDirectories().values()];
+  const all = [folders, ...store.directories.all().values()];
   const found = mounts.find((mount) => {
     if (mount.readOnly || !isOfNode(mount, folders)) return false;
     if (mount.type === "bind") return folders.hadRealPaths || reachesProject(mount, all);
@@ -139,11 +138,11 @@ export function checkEntry(
   request: VmSpawnRequest,
   { store, client, application = owningApplication(request) }: Asking & {
     application?: string;
-    store: Pick<StoredMounts, "folders" | "releases">;
+    store: Pick<StoredMounts, "directories" | "releases">;
   },
 ): void {
   if (isAdmin(client) || request.mounts.length === 0) return;
-  const folders = store.folders(application ?? "");
+  const folders = store.directories.get(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
   // A client with an API token may access a container only if that token would be allowed to create the

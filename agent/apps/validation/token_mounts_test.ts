@@ -10,7 +10,7 @@ Deno.test("a token does not get a path of a former home node that root mounts on
     home: { node: "n2", folder: "/srv/shop" },
     rootMounts: [{ service: "web", mount: { ...mount, home: "n2" } }],
   });
-  const store = fake<StoredMounts>({ allDirectories: () => new Map([["shop", folders]]) });
+  const store = fake<StoredMounts>({ directories: { all: () => new Map([["shop", folders]]) } });
   const check = (home: string) => {
     const service = create(ServiceSchema, { name: "web", template: { mounts: [{ ...mount, home }] } });
     checkMounts([service], { store, folders, action: 'roll back "shop"' });

@@ -15,7 +15,7 @@ import type { ImageVersionRecords } from "./image_version_records.ts";
 import { MissingConsent } from "../validation/consent.ts";
 
 export interface DataHistoryOptions {
-  store: Pick<AppStore, "rollout" | "revision" | "revisions" | "desiredReleases" | "folders">;
+  store: Pick<AppStore, "rollout" | "revisions" | "desiredReleases" | "directories">;
   core: Pick<ClusterCore, "replicas" | "isStopped">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   versions: Pick<ImageVersionRecords, "history" | "putHistory" | "dataImages">;
@@ -99,7 +99,7 @@ export class DataHistory {
       Object.hasOwn(stopped, id) && (instances.get(id)?.generation ?? 0n) <= stopped[id];
     const active = (releases: readonly ServiceRelease[]) =>
       releases.filter(({ replicaIds }) => !replicaIds.every(isLeftByRestore));
-    const serving = active(store.revision(application, key)?.services ?? []);
+    const serving = active(store.revisions.get(application, key)?.services ?? []);
     const started = active(store.desiredReleases(application)).filter(({ service, replicaIds }) => {
       const { name, template } = service!;
       const old = serving.find((each) => each.service!.name === name);
@@ -124,7 +124,7 @@ export class DataHistory {
   #earlierReleases(application: string): ServiceRelease[][] {
     const { store } = this.#options;
     const { serving = "", failures = [] } = store.rollout(application)?.value ?? {};
-    return store.revisions(application)
+    return store.revisions.list(application)
       .filter(({ key }) =>
         numberOf(key) < numberOf(serving) && !failures.some((each) => each.revision === key)
       )
@@ -153,7 +153,7 @@ export class DataHistory {
    */
   #placesIn(application: string, { source, subpath }: { source: string; subpath: string }): string[] {
     const { store, volumeRecords } = this.#options;
-    const managed = store.folders(application).volumes.find(({ volume }) => volume === source);
+    const managed = store.directories.get(application).volumes.find(({ volume }) => volume === source);
     const roots = managed ? [managed.path] : volumeRecords.holders(source).map(({ id }) => `volume:${id}`);
     return roots.map((root) => posix.join(root, subpath));
   }

@@ -6,8 +6,7 @@ import type { Records } from "../../cluster/records/records.ts";
 import type { Run } from "./core/image_history.ts";
 import type { KnownVersion, RunImage } from "../core/image_versions.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "../core/limits.ts";
-
-export const VERSIONS_PREFIX = "app-images/";
+import { VERSIONS_PREFIX } from "../store/keys.ts";
 
 /**
  * Stores the versions of each application's image tags. The records outlive the application, so that `down`

@@ -12,7 +12,7 @@ import { onNode } from "../core/global_services.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 
 export interface AppVolumesOptions {
-  store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
+  store: Pick<AppStore, "record" | "rollout" | "revisions" | "releases" | "owner">;
   volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   view: Pick<ClusterView, "withVolume">;
 }
@@ -59,9 +59,9 @@ export class AppVolumes {
   of(application: string): () => AppVolume[] {
     const { store, volumeRecords } = this.#options;
     const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
-    const current = keys.flatMap((key) => store.revision(application, key ?? "")?.services ?? [])
+    const current = keys.flatMap((key) => store.revisions.get(application, key ?? "")?.services ?? [])
       .flatMap(variantsOf);
-    const releases = store.revisions(application).flatMap(({ value }) => value.services);
+    const releases = store.revisions.list(application).flatMap(({ value }) => value.services);
     const all = releases.flatMap(variantsOf);
     const [used, known] = [current, all].map(volumesOf);
     const external = new Set(all.flatMap(({ externalVolumes }) => externalVolumes));
@@ -93,7 +93,7 @@ export class AppVolumes {
     const { store, volumeRecords } = this.#options;
     const primaries = volumeRecords.holders();
     const slots = [
-      ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
+      ...slotsOf(application, store.revisions.list(application).flatMap(({ value }) => value.services)),
     ];
     const used = new Map<string, UsedVolume>();
     for (const release of store.releases(application)) {

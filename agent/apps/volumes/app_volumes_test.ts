@@ -18,8 +18,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
     store: {
       record: () => ({ revision: "r" }),
       rollout() {},
-      revision: () => revision,
-      revisions: () => [{ value: revision }],
+      revisions: { get: () => revision, list: () => [{ value: revision }] },
       releases: () => revision.services,
       owner() {},
     },

@@ -39,7 +39,7 @@ import { ownVolumeOrId } from "../../storage/volumes/volume_scope.ts";
 const FILES_PER_MESSAGE = 500;
 
 export interface BackupFilesOptions {
-  apps: Pick<AppStore, "folders" | "allDirectories">;
+  apps: Pick<AppStore, "directories">;
   view: Pick<ClusterView, "find">;
   volumeRecords: Pick<VolumeRecords, "get" | "registers">;
   backupRecords: Pick<BackupRecords, "hasKey">;

@@ -5,10 +5,10 @@ import type { ServiceMount } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Principal } from "../../rpc/principal.ts";
-import type { AppStore } from "../../apps/store/app_store.ts";
 import { checkMountRole } from "../../apps/validation/token_mounts.ts";
 import { nearest } from "../../spec/directory_volumes.ts";
 import { checkVolumeRole } from "../../storage/volumes/managed_directory_access.ts";
+import type { StoredDirectories } from "../../apps/store/directories.ts";
 
 /**
  * Throws `denied` if a client that is not an administrator tries to read files from the backup of a managed
@@ -17,9 +17,12 @@ import { checkVolumeRole } from "../../storage/volumes/managed_directory_access.
  */
 export function checkPath(
   { volume, path, isRecursive }: { volume: string; path: string; isRecursive: boolean },
-  { apps: store, client }: { apps: Pick<AppStore, "folders" | "allDirectories">; client?: Principal },
+  { apps: store, client }: {
+    apps: { directories: Pick<StoredDirectories, "get" | "all"> };
+    client?: Principal;
+  },
 ): void {
-  const folders = store.folders(ownerByName(volume));
+  const folders = store.directories.get(ownerByName(volume));
   const hides = ({ mount, hiddenPaths }: ServiceMount): boolean =>
     hiddenPaths.map((each) => posix.join("/", mount!.subpath, each))
       .some((hidden) => isWithin(path, hidden) || (isRecursive && isWithin(hidden, path)));

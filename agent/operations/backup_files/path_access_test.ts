@@ -13,7 +13,7 @@ Deno.test("a mount over a file hides that file in backups from the role operate"
       { service: "resizer", mount: { ...mount, subpath: "site/uploads" } },
     ],
   });
-  const apps = { folders: () => folders, allDirectories: () => new Map([["shop", folders]]) };
+  const apps = { directories: { get: () => folders, all: () => new Map([["shop", folders]]) } };
   const check = (path: string, { isRecursive = true, isAdmin = false } = {}): void =>
     checkPath({ volume, path, isRecursive }, {
       apps,

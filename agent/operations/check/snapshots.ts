@@ -42,7 +42,10 @@ const MAX_ASKED = 32;
 export interface SnapshotsOptions {
   core: Pick<ClusterCore, "nodes" | "list" | "reads" | "replicas" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
-  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf" | "hasCopies" | "folders">;
+  apps: Pick<
+    AppStore,
+    "names" | "rollout" | "record" | "revisions" | "groupOf" | "hasCopies" | "directories"
+  >;
   requestRecords: Pick<StoredRequests, "ofNode">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "key">;
@@ -131,7 +134,7 @@ export class Snapshots {
       nowMs: Date.now(),
       homes: volumeRecords.homes.nodes().map((home) => ({
         ...home,
-        project: this.#options.apps.folders(home.application).home,
+        project: this.#options.apps.directories.get(home.application).home,
       })),
       headcount: core.headcount,
       portAccess: this.#options.portAccess.list(),
@@ -190,7 +193,7 @@ export class Snapshots {
   #isReplaced(id: string, application = ""): boolean {
     const { apps } = this.#options;
     const rollout = apps.rollout(application)?.value;
-    const revision = rollout?.phase === "done" ? apps.revision(application, rollout.serving) : undefined;
+    const revision = rollout?.phase === "done" ? apps.revisions.get(application, rollout.serving) : undefined;
     return revision !== undefined && !desiredReplicas(revision).some((replica) => replica.id === id);
   }
 
@@ -240,7 +243,7 @@ export class Snapshots {
     for (const application of apps.names) {
       const rollout = apps.rollout(application)?.value;
       if (rollout === undefined || apps.record(application)?.isRemoving) continue;
-      const revision = apps.revision(application, rollout.serving);
+      const revision = apps.revisions.get(application, rollout.serving);
       const isRolling = rollout.phase === "rolling";
       for (const { id, slot, release } of desiredReplicas(revision)) {
         const { name: service, template, sticky } = release.service!;
@@ -305,7 +308,7 @@ export class Snapshots {
           holder === own[0].register.holder && !names.has(name) && isOfGroup(name, group)
         );
       const revision = replica &&
-        apps.revision(replica.application, apps.rollout(replica.application)?.value.serving ?? "");
+        apps.revisions.get(replica.application, apps.rollout(replica.application)?.value.serving ?? "");
       const service = revision?.services.find((each) => each.service!.name === replica!.service)?.service;
       return {
         lacksCopies: service !== undefined && !revision!.copies && declaredCopies(service) === 0,

@@ -16,7 +16,7 @@ Deno.test("the volumes of a group share its outcome even if no workload mounts t
     apps: {
       names: new Set(),
       rollout: () => undefined,
-      revision: () => undefined,
+      revisions: { get: () => undefined },
       groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }),
     },
     volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => registers },

@@ -87,7 +87,7 @@ export class ApplicationGrants {
       );
       // The desired revision counts even if its rollout has failed, because some of its replicas may run.
       const requests = [...templatesOf([...store.releases(application), ...revision.services]), ...jobs];
-      const directories = store.folders(application);
+      const directories = store.directories.get(application);
       const ofNodes = (
         each: VmSpawnRequest,
       ) => [...nodeGrants(each), ...neededPaths(each, directories).map(pathEntry)];
@@ -99,7 +99,7 @@ export class ApplicationGrants {
         isPurge: false,
       });
       // Name an unreachable node only if an earlier revision needed more, and not after every deployment.
-      const earlier = store.revisions(application).flatMap(({ value }) => templatesOf(value.services));
+      const earlier = store.revisions.list(application).flatMap(({ value }) => templatesOf(value.services));
       const neededMore = earlier.flatMap(ofNodes).some((grant) => !needed.includes(grant));
       return { grants, problems: neededMore ? problems : [] };
     } finally {
@@ -143,12 +143,12 @@ export class ApplicationGrants {
     for (const { service } of changed) {
       const template = service!.template!;
       if (![undefined, nodeName, nodeId].includes(namedNode(template))) continue;
-      const paths = restoredPaths(service!, store.folders(name));
+      const paths = restoredPaths(service!, store.directories.get(name));
       ofNode.set(template, await local.missing(name, { grants: nodeGrants(template), paths }));
     }
     const missing = groupGrants(changed.map(({ service }) => service!), (template) => [
       ...ofNode.get(template) ?? [],
-      ...clusterGrants(template).filter((grant) => !store.isGranted(name, grant)),
+      ...clusterGrants(template).filter((grant) => !store.directories.isGranted(name, grant)),
     ]);
     return { revision: target.number, missing: missing.filter((grant) => !isCoveredBy(missing, grant)) };
   }
@@ -162,12 +162,12 @@ export class ApplicationGrants {
     },
   ): Promise<Withdrawal> {
     const { store, local, network } = this.#options;
-    const stored = store.folders(application);
+    const stored = store.directories.get(application);
     const { kept = [], gone = [] } = Object.groupBy(
       stored.grants,
       (grant) => needed.includes(grant) ? "kept" : "gone",
     );
-    if (gone.length > 0) await store.putDirectories(application, { ...stored, grants: kept });
+    if (gone.length > 0) await store.directories.put(application, { ...stored, grants: kept });
     const request = { application, needed, otherServices, isPurge };
     const callOptions = { signal, timeoutMs: ANSWER_MS, headers: onBehalfOf(by) };
     const { answers, failures } = await askNodes(

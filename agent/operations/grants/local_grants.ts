@@ -18,7 +18,8 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { allowedDirectory, missingEntries } from "../../../runtime/volumes/node_paths.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { type AppStore, DIRECTORIES } from "../../apps/store/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
+import { DIRECTORIES } from "../../apps/store/keys.ts";
 import { checkAppName } from "../../apps/validation/check_application.ts";
 import { clusterGrants } from "../../spec/grants.ts";
 import { nodeGrants } from "../../spec/host/host_privileges.ts";
@@ -32,7 +33,7 @@ export interface LocalGrantsOptions {
   dataDir: string;
   allowlist: Pick<Allowlist, "list" | "paths" | "add" | "remove" | "refused">;
   manager: Pick<WorkloadManager, "list" | "interrupt" | "fail">;
-  store: Pick<AppStore, "isGranted">;
+  store: Pick<AppStore, "directories">;
   recordSync: Pick<RecordSync, "catchUp">;
 }
 
@@ -103,7 +104,11 @@ export class LocalGrants {
    */
   async stopUsers(entries: readonly string[]): Promise<GrantUsers> {
     const { store } = this.#options;
-    if (entries.map(splitEntry).some(({ application = "", what }) => store.isGranted(application, what))) {
+    if (
+      entries.map(splitEntry).some(({ application = "", what }) =>
+        store.directories.isGranted(application, what)
+      )
+    ) {
       throw new RuntimeError("unavailable", "it has not learned of the withdrawal");
     }
     const stopped: User[] = [];

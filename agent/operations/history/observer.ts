@@ -29,7 +29,7 @@ const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
   core: Pick<ClusterCore, "agentlessProxy" | "reads" | "replicas" | "unattendedWriteMs">;
-  apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
+  apps: Pick<AppStore, "idsOf" | "record" | "revisions" | "rollout">;
   /** Start time of this agent, in milliseconds since the Unix epoch. */
   startedMs: number;
   lastRun: LastRun | undefined;
@@ -97,7 +97,7 @@ export class Observer {
     // record.
     if (record === undefined) return !isInformed() || core.replicas(subject).length > 0;
     const serving = apps.rollout(subject)?.value.serving;
-    return !record.isRemoving && serving !== "" && apps.revision(subject, serving ?? "") === undefined;
+    return !record.isRemoving && serving !== "" && apps.revisions.get(subject, serving ?? "") === undefined;
   }
 
   /**
@@ -134,7 +134,7 @@ export class Observer {
       core.replicas(name),
       ({ workload }) => workload.sourceRequest?.replica?.service,
     );
-    const services = (apps.revision(name, serving)?.services ?? []).map(({ service, replicaIds }) => {
+    const services = (apps.revisions.get(name, serving)?.services ?? []).map(({ service, replicaIds }) => {
       const statuses = new Map(
         present.get(service!.name)?.map(({ workload }) => [workload.id, workload.status]),
       );
@@ -159,13 +159,13 @@ export class Observer {
       services,
       rollout: {
         revision: numberOf(revision),
-        servingRevision: numberOf(lastComplete(serving, apps.revision(name, serving))),
+        servingRevision: numberOf(lastComplete(serving, apps.revisions.get(name, serving))),
         isPartlyKept: isPartial(serving),
         phase,
         problem,
         isOld: revision === serving || nowMs - Number(changedAtMs) > OLD_ROLLOUT_MS,
         isRollingBack: phase === "failed" && addedIds.length > 0,
-        stoppedServices: apps.revision(name, revision)?.stoppedServices,
+        stoppedServices: apps.revisions.get(name, revision)?.stoppedServices,
         isMigration: rollout.isWithheld,
       },
     };

@@ -36,7 +36,7 @@ export interface RecorderOptions {
   /** Returns the time in milliseconds since the Unix epoch; see `HistoryClock`. */
   nowMs: () => number;
   core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "agentlessProxy" | "unattendedWriteMs">;
-  apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
+  apps: Pick<AppStore, "names" | "idsOf" | "record" | "revisions" | "rollout">;
   store: HistoryStore;
   /** Whether standalone workloads fail over. */
   respawns: boolean;

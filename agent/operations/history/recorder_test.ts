@@ -30,7 +30,7 @@ function started(
       names: new Set<string>(),
       idsOf: () => [],
       record: () => record,
-      revision: () => undefined,
+      revisions: { get: () => undefined },
       rollout: () =>
         serving === undefined ? undefined : {
           value: {

@@ -93,7 +93,7 @@ class Cluster {
         names: new Set(["shop"]),
         idsOf: () => ["a1"],
         record: () => undefined,
-        revision: () => undefined,
+        revisions: { get: () => undefined },
         rollout: () => undefined,
         releases: () => [],
         watch() {},

@@ -251,7 +251,7 @@ export class Selection {
       return first === undefined ? [...completedIds, ...failedIds].includes(id) : hasEnded(first.workload);
     };
     // The services are unknown until this node has received the desired revision.
-    const isKnown = apps.revision(application, apps.record(application)?.revision ?? "") !== undefined;
+    const isKnown = apps.revisions.get(application, apps.record(application)?.revision ?? "") !== undefined;
     return isKnown && this.#replicasOf(application).every(hasReplicaEnded);
   }
 

@@ -21,7 +21,7 @@ export interface LogsOptions {
   network: Pick<PeerNetwork, "client">;
   engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;
   manager: Pick<WorkloadManager, "watch">;
-  apps: Pick<AppStore, "names" | "record" | "revision" | "rollout" | "releases" | "idsOf" | "watch">;
+  apps: Pick<AppStore, "names" | "record" | "revisions" | "rollout" | "releases" | "idsOf" | "watch">;
   schedules: ScheduleNames;
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;

@@ -381,10 +381,10 @@ export class Recovery {
       const [record, rollout] = [apps.record(name), apps.rollout(name)?.value];
       if (record === undefined) return void outcome.problems.push(`application "${name}" does not exist`);
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") continue;
-      for (const { service } of apps.revision(name, record.revision)?.services ?? []) {
+      for (const { service } of apps.revisions.get(name, record.revision)?.services ?? []) {
         outcome.warnings.push(...directoryWarnings(`${name}/${service!.name}`, service!.template!));
       }
-      const { home, volumes } = apps.folders(name);
+      const { home, volumes } = apps.directories.get(name);
       if (home !== undefined || volumes.length > 0) {
         outcome.warnings.push(
           `"${name}" needs a new home node; run ${checkoutCommand(name, home)} as root on a node`,
@@ -399,7 +399,7 @@ export class Recovery {
         );
       }
       if (rollout.phase === "failed") {
-        const number = apps.revision(name, record.revision)?.number ?? "REVISION";
+        const number = apps.revisions.get(name, record.revision)?.number ?? "REVISION";
         const retry = missing.advice(name) ??
           `"${commandLine`hypercore rollback ${name} ${number}`}" tries again`;
         return void outcome.problems.push(`application "${name}": ${rollout.problem}; ${retry}`);

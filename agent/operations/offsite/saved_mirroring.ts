@@ -6,7 +6,7 @@ import {
   type SavedVolume,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
-import { APP, REVISION } from "../../apps/store/app_store.ts";
+import { APP, REVISION } from "../../apps/store/keys.ts";
 import { decodeRevision } from "../../apps/store/revision_encoding.ts";
 import { serviceGroups } from "../../apps/core/service_groups.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";

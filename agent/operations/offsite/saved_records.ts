@@ -19,7 +19,8 @@ import { raisedLimitInRevision } from "../../apps/store/revision_encoding.ts";
 import { applicationAddresses } from "../../apps/validation/check_application.ts";
 import { BY_CLUSTER } from "../../apps/validation/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
-import { type AppStore, REVISION } from "../../apps/store/app_store.ts";
+import type { AppStore } from "../../apps/store/app_store.ts";
+import { REVISION } from "../../apps/store/keys.ts";
 import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
@@ -28,6 +29,7 @@ import { closureOf } from "../../network/ports/access/decision.ts";
 import { PORT_ACCESS_PREFIX } from "../../network/ports/access/records.ts";
 import { INHERITED_PREFIX, SETTING_PREFIX } from "../settings/setting_records.ts";
 import { awayFromHome } from "../../spec/home/home_paths.ts";
+import type { StoredDirectories } from "../../apps/store/directories.ts";
 
 const APP = "app/";
 const ROLLOUT = "app-rollout/";
@@ -125,10 +127,10 @@ function needsRaisedLimits(revision: Uint8Array): boolean {
  * application. Ignores the records in `copied`, which an interrupted recovery may have stored itself.
  */
 export function applicationOfRoot(
-  apps: Pick<AppStore, "allDirectories">,
+  apps: { directories: Pick<StoredDirectories, "all"> },
   copied: readonly SavedRecord[],
 ): string | undefined {
-  for (const [name, directories] of apps.allDirectories()) {
+  for (const [name, directories] of apps.directories.all()) {
     const saved = copied.find(({ key }) => key === `app-folders/${name}`);
     const isCopied = saved &&
       equals(AppFoldersSchema, directories, fromBinary(AppFoldersSchema, saved.value));
@@ -216,7 +218,7 @@ async function rollOutAgain(
 ): Promise<void> {
   const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
   const hasFailed = phase === "failed" && revision === saved.desired;
-  const revisions = apps.revisions(name);
+  const revisions = apps.revisions.list(name);
   // Choose the application's revision to recover. The backup may lack the desired revision, if that had not
   // yet reached the node that made the backup. In that case, fall back to the revision that was serving.
   const base = [hasFailed ? serving : saved.desired, serving, saved.desired]

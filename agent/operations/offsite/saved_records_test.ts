@@ -47,7 +47,7 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
   const apps = fake<Options["apps"]>({
     record: () => undefined,
     rollout: () => undefined,
-    revisions: () => [fake<ReturnType<Options["apps"]["revisions"]>[number]>({ key: "1-a", value })],
+    revisions: { list: () => [{ key: "1-a", value }] },
     putRecord: (_name, _record, { revision }) => Promise.resolve(void added.push(revision!)),
   });
   const record = toBinary(AppRecordSchema, create(AppRecordSchema, { revision: "1-a" }));
@@ -61,7 +61,9 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
 
 Deno.test("a recovery tells root's applications from those that it has copied itself", () => {
   const directories = create(AppFoldersSchema, { home: { folder: "/srv/shop" }, hadRealPaths: true });
-  const apps = { allDirectories: () => new Map([["blog", create(AppFoldersSchema)], ["shop", directories]]) };
+  const apps = {
+    directories: { all: () => new Map([["blog", create(AppFoldersSchema)], ["shop", directories]]) },
+  };
   const copied = (value: typeof directories) => [
     create(SavedRecordSchema, { key: "app-folders/shop", value: toBinary(AppFoldersSchema, value) }),
   ];
@@ -152,7 +154,7 @@ Deno.test("a continued recovery undoes nothing that was changed or removed meanw
   }
   assert.deepEqual(await recover(), ["kept", "waiting"]);
   assert.equal(apiKey(), 2);
-  assert.equal(apps.folders("kept").home!.node, "new");
+  assert.equal(apps.directories.get("kept").home!.node, "new");
   assert.deepEqual([records.get("schedule/mail"), apps.record("removed")], [undefined, undefined]);
   assert.notEqual(apps.record("waiting"), undefined);
 });

@@ -120,7 +120,7 @@ export class Purge {
     const { application } = this.#request;
     if (docker?.node?.id !== nodeId) return;
     const dockerMigration = { ...inventory.migration(application)!, isPurged: true };
-    await store.putDirectories(application, { ...store.folders(application), dockerMigration });
+    await store.directories.put(application, { ...store.directories.get(application), dockerMigration });
   }
 
   async #deleteSchedules({ schedules }: Inventory): Promise<void> {
@@ -129,7 +129,7 @@ export class Purge {
     for (const { id } of schedules.filter(({ id }) => scheduleIds.includes(id))) {
       await this.#options.schedules.remove(id);
     }
-    const externalVolumes = apps.store.folders(application).claims?.externalVolumes ?? [];
+    const externalVolumes = apps.store.directories.get(application).claims?.externalVolumes ?? [];
     const keptIds = new Set(this.#options.schedules.list().map(({ id }) => id));
     // Find the application's scheduled jobs by their spawn requests rather than through their schedules. An
     // interrupted purge may already have deleted the schedules.
@@ -168,10 +168,10 @@ export class Purge {
     const { application } = this.#request;
     const ids = volumes.filter(({ name }) => !isNamedAfter(application, name)).map(({ id }) => id);
     if (ids.length === 0) return;
-    const stored = store.folders(application);
+    const stored = store.directories.get(application);
     const { claims = create(AppClaimsSchema), purgedVolumeIds } = stored;
     const extended = (earlier: readonly string[]) => [...new Set([...earlier, ...ids])];
-    await store.putDirectories(application, {
+    await store.directories.put(application, {
       ...stored,
       claims: { ...claims, declaredVolumeIds: extended(claims.declaredVolumeIds) },
       purgedVolumeIds: hasOffsiteTarget ? extended(purgedVolumeIds) : purgedVolumeIds,
@@ -212,7 +212,7 @@ export class Purge {
   async #deleteOffsite(): Promise<void> {
     const { apps, deleteOffsite, signal } = this.#options;
     const { application } = this.#request;
-    const stored = apps.store.folders(application);
+    const stored = apps.store.directories.get(application);
     const { volumes, secrets } = apps.inventory.of(application);
     const kept = volumes.filter((volume) => volume.state !== "deleted" || !isPurgeable(volume));
     const isKept = (id: string) => kept.some((volume) => volume.id === id);
@@ -225,7 +225,7 @@ export class Purge {
       keptVolumes: keptNames.filter((name) => isNamedAfter(application, name)),
       keptSecrets: secrets.map(({ name }) => name),
     }, signal);
-    await apps.store.putDirectories(application, {
+    await apps.store.directories.put(application, {
       ...stored,
       purgedVolumeIds: stored.purgedVolumeIds.filter(isKept),
     });
@@ -242,12 +242,12 @@ export class Purge {
     // Keep all of the application's records if some of its volumes could not be deleted. The next purge needs
     // the records, and so does a later `up` that reuses the data.
     if (remaining.volumes.some(isPurgeable)) return;
-    const stored = store.folders(application);
+    const stored = store.directories.get(application);
     const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);
     const hasDocker = remaining.docker?.isMigratedBack === false;
     const migration = inventory.migration(application);
     const existingIds = new Set(registers.records.holders().map(({ id }) => id));
-    await store.putDirectories(application, {
+    await store.directories.put(application, {
       ...withoutDeployment(stored),
       // Only root may clear the application's home node. Otherwise, a client with an API token could take
       // over an application that root has deployed, with a purge that deletes nothing, followed by a deploy.

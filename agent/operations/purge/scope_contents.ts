@@ -88,7 +88,7 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
   const others = new OtherUsers({
     store: {
       names: new Set([...store.names].filter((name) => !covers(name))),
-      allDirectories: () => new Map([...store.allDirectories()].filter(([name]) => !covers(name))),
+      directories: { all: () => new Map([...store.directories.all()].filter(([name]) => !covers(name))) },
       releases: (name) => store.releases(name),
     },
     core: { list: () => foreign },

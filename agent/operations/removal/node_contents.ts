@@ -60,7 +60,7 @@ export async function listNodeContents(context: RemovalContext, signal: AbortSig
       isMissing: path === undefined && !isMirrored,
     })),
     homes: registers.records.homes.all().filter((home) => home.nodeId === nodeId)
-      .map((home) => ({ ...home, project: desired.apps.folders(home.application).home })),
+      .map((home) => ({ ...home, project: desired.apps.directories.get(home.application).home })),
     backups: backupRecords.places().filter((place) => place.nodeId === nodeId)
       .map(({ volume: id }) => ({ id, name: registers.records.get(id)?.name ?? id })),
     images: await loadedImages(context),
@@ -115,7 +115,7 @@ function dormant(
       .map(({ workload }) => workload.id),
   );
   const replicas = [...apps.names].flatMap((application) => {
-    const revision = apps.revision(application, apps.rollout(application)?.value.serving ?? "");
+    const revision = apps.revisions.get(application, apps.rollout(application)?.value.serving ?? "");
     return desiredReplicas(revision).flatMap(({ id, slot, release: { service } }) => {
       if (active.has(id) || service!.isGlobal) return [];
       const place = { application, service: service!.name, slot };
@@ -140,7 +140,7 @@ function dormant(
 async function loadedImages(
   { images, storage: { imageRecords }, desired: { apps, schedules } }: RemovalContext,
 ): Promise<NodeContents["images"]> {
-  const templates = [...apps.names].flatMap((name) => apps.revisions(name)).flatMap(({ value }) =>
+  const templates = [...apps.names].flatMap((name) => apps.revisions.list(name)).flatMap(({ value }) =>
     value.services
   )
     .map(({ service }) => service!.template!);

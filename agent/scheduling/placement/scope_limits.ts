@@ -70,7 +70,7 @@ export interface ScopeLimitsOptions {
     names: ReadonlySet<string>;
     record(name: string): { revision: string } | undefined;
     rollout(name: string): { value: { serving: string } } | undefined;
-    revision(name: string, key: string): { services: readonly ServiceRelease[] } | undefined;
+    revisions: { get(name: string, key: string): { services: readonly ServiceRelease[] } | undefined };
   };
   signal: AbortSignal;
   nowMs(): number;
@@ -210,7 +210,7 @@ export class ScopeLimits {
   #revisions(name: string): (readonly ServiceRelease[])[] {
     const { apps } = this.#options;
     return [apps.record(name)?.revision, apps.rollout(name)?.value.serving]
-      .map((key) => apps.revision(name, key ?? "")?.services ?? []);
+      .map((key) => apps.revisions.get(name, key ?? "")?.services ?? []);
   }
 }
 

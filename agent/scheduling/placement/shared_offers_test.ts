@@ -46,7 +46,7 @@ async function place({ nodes, replicas, silent, slow, failing = [], mounts, areS
   ];
   const spreading = new Spreading({
     core: { replicas: () => [] },
-    apps: { revisions: () => [{ value: { services } }] },
+    apps: { revisions: { list: () => [{ value: { services } }] } },
   });
   const waits: number[] = [];
   let offers = 0;

@@ -20,8 +20,8 @@ export interface SiblingLimit {
 export interface SpreadingOptions {
   core: Pick<ClusterCore, "replicas">;
   apps: {
-    /** Returns the revisions of an application, newest first. */
-    revisions(name: string): readonly { value: { services: readonly ServiceRelease[] } }[];
+    /** Lists the revisions of an application, newest first. */
+    revisions: { list(name: string): readonly { value: { services: readonly ServiceRelease[] } }[] };
   };
 }
 
@@ -169,7 +169,7 @@ export class Spreading {
     // spawn request may not list the current replicas, because a replica keeps that request when the service
     // is scaled.
     const isOwn = ({ replicaIds }: ServiceRelease) => replicaIds.includes(id);
-    const releases = apps.revisions(application).find(({ value }) => value.services.some(isOwn))?.value
+    const releases = apps.revisions.list(application).find(({ value }) => value.services.some(isOwn))?.value
       .services;
     if (releases === undefined) return { ids: [], rest: [] };
     const own = releases.find(isOwn)!;

@@ -15,7 +15,7 @@ import { usageName } from "./proof_cursor.ts";
 export interface UsageSources {
   manager: Pick<WorkloadManager, "list" | "find" | "volumes">;
   engine: Pick<ContainerEngine, "usage">;
-  apps: { allDirectories(): ReadonlyMap<string, Pick<AppFolders, "claims">> };
+  apps: { directories: { all(): ReadonlyMap<string, Pick<AppFolders, "claims">> } };
   log: Log;
 }
 
@@ -45,7 +45,7 @@ export async function measureVolumes(
   const { manager, apps, signal, log } = sources;
   const volumes = await manager.volumes();
   const declared = new Map<string, string>();
-  for (const [application, { claims }] of volumes.length > 0 ? apps.allDirectories() : []) {
+  for (const [application, { claims }] of volumes.length > 0 ? apps.directories.all() : []) {
     for (const id of claims?.declaredVolumeIds ?? []) declared.set(id, application);
   }
   await meter.countVolumes(volumes.map(({ id, name, path, workload }) => {

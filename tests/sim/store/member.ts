@@ -193,7 +193,7 @@ export class StoreMember {
    */
   async update(name: string, { imageRef, data }: { imageRef: string; data: Uint8Array }): Promise<string[]> {
     const { apps, options: { nowMs } } = this, record = apps.record(name)!;
-    const before = this.#desired.get(name) ?? apps.revision(name, record.revision)!;
+    const before = this.#desired.get(name) ?? apps.revisions.get(name, record.revision)!;
     const [first, ...others] = before.services, template = first.service!.template!;
     const content = create(ContentSchema, { digest: newId().padEnd(32, "0"), data });
     const file = { ...template.files.at(-1)!, record: `content/${name}/${content.digest}` };
@@ -204,10 +204,10 @@ export class StoreMember {
     const services = [{ ...first, service, replicaIds: first.replicaIds.map(newId) }, ...others];
     const value = { ...before, number: before.number + 1n, previous: record.revision, services };
     const revision = { key: revisionKey(Number(value.number), newId()), value };
-    using room = await this.garbage.reserve(name, apps.growthOf(name, revision, [content]), {
+    using room = await this.garbage.reserve(name, apps.revisions.growthOf(name, revision, [content]), {
       action: "deploy",
     });
-    await apps.addRevision(name, revision, [content]);
+    await apps.revisions.add(name, revision, [content]);
     await apps.putRecord(name, { ...record, revision: revision.key }, BY_CLUSTER);
     const pulled = pulledVersion({ imageRef, digest: template.imageDigest }, {
       nowMs: nowMs(),
@@ -222,7 +222,9 @@ export class StoreMember {
 
   /** Writes what the controller writes for a successful rollout of the desired revision, and collects the garbage. */
   async rollOut(name: string): Promise<void> {
-    const { apps } = this, { revision } = apps.record(name)!, { services } = apps.revision(name, revision)!;
+    const { apps } = this,
+      { revision } = apps.record(name)!,
+      { services } = apps.revisions.get(name, revision)!;
     const changedAtMs = BigInt(this.options.nowMs());
     const served = {
       serving: revision,

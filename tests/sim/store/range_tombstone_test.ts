@@ -24,7 +24,7 @@ function site(name: string, edit: number, bytes = SITE_BYTES) {
 }
 
 function numbers({ apps }: StoreMember, name: string): number[] {
-  return apps.revisions(name).map(({ value }) => Number(value.number));
+  return apps.revisions.list(name).map(({ value }) => Number(value.number));
 }
 
 /** Pretends that other applications need so many contents that the quota holds `bytes`. */
@@ -72,7 +72,7 @@ Deno.test("a full quota refuses a deploy and its dry run, and spares what is nee
 
   await member.deploy(site("blog", 1));
   assert.deepEqual(numbers(member, "shop"), [3, 2], "the desired and the serving revision");
-  assert(apps.revisions("shop").every(({ value }) => apps.hasContents(value)));
+  assert(apps.revisions.list("shop").every(({ value }) => apps.revisions.hasContents(value)));
   await records.put("secret/db", new Uint8Array(MAX_VALUE_BYTES), { isSecret: true });
   await member.rollOut("shop");
   await member.deploy(site("shop", 4));
@@ -136,7 +136,7 @@ Deno.test("a rollback keeps the files that the other side of a partition evicts"
   await b.pull(a);
   await setImmediate();
   await a.pull(b);
-  for (const { apps } of [a, b]) assert(apps.hasContents(apps.revision("shop", revision)!));
+  for (const { apps } of [a, b]) assert(apps.revisions.hasContents(apps.revisions.get("shop", revision)!));
 });
 
 Deno.test("revisions of a removed application do not join its successor's", async () => {

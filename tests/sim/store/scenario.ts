@@ -227,7 +227,7 @@ class Run {
     assert.equal(returned.records.table.digest, member.records.table.digest);
     assert.deepEqual(removed.filter((key) => member.records.get(key) !== undefined), []);
     assert.equal(member.sync.counters.refused + returned.sync.counters.refused, 0);
-    assert.deepEqual(member.apps.revisions("gone"), []);
+    assert.deepEqual(member.apps.revisions.list("gone"), []);
     for (const quota of QUOTA_NAMES) {
       const { used, limit } = member.records.level(quota);
       assert.ok(used.size < WARNING_SHARE * limit.size && used.bytes < WARNING_SHARE * limit.bytes, quota);
