@@ -49,6 +49,7 @@ function scene(steps: string[], stored?: StoredDrain) {
     node,
     pending: () => pendingMoves.of("web"),
     request: (client = signal) => Array.fromAsync(drain.request({}, client), ({ step }) => step),
+    steps: () => Array.fromAsync(drain.request({}, signal)),
     uncordon() {
       const { uncordoned } = node;
       Object.assign(node, { drain: undefined, uncordoned: new AbortController() });
@@ -74,7 +75,7 @@ Deno.test("a drain finishes after its client has gone, and does not tell that cl
 Deno.test("each step says that the drain is stored, which a client of 0.5.0 relies on", async () => {
   using time = new FakeTime();
   await using drain = scene(["placing", "started", "moved"]);
-  const steps = drain.request();
+  const steps = drain.steps();
   await time.tick(HOUR_MS);
   assert.deepEqual((await steps).map(({ isStored }) => isStored), [true, true, true]);
 });
