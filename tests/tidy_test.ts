@@ -105,6 +105,27 @@ const AGENT_ORDER: readonly string[] = [
  * subdirectory or a file, and "." stands for the files that are not listed.
  */
 const FLOORS: Record<string, readonly string[]> = {
+  "agent/apps": [
+    ".",
+    "previews",
+    "service",
+    "backups",
+    "lifecycle",
+    "stored_copies",
+    "rollout",
+    "changes",
+    "status",
+    "home_node",
+    "origins",
+    "inventory",
+    "versions",
+    "managed_directories",
+    "volumes",
+    "replica_calls.ts",
+    "store",
+    "validation",
+    "core",
+  ],
   "cli": [
     ".",
     "commands",

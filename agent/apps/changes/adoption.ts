@@ -21,7 +21,8 @@ import { withRoutingVariables } from "../../spec/docker/routing_variables.ts";
 import { contentKeyAfter } from "./content_names.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { applicationAddresses, checkApplication } from "../validation/check_application.ts";
+import { checkApplication } from "../validation/check_application.ts";
+import { applicationAddresses } from "../core/addresses.ts";
 import { usesDefaultHostname } from "../core/host_names.ts";
 
 export interface AdoptionOptions {

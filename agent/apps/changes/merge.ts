@@ -9,7 +9,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { commonDirectory, writtenDirectories } from "../../spec/directories.ts";
 import { runsOnce } from "../../spec/restart_policy.ts";
-import { applicationAddresses } from "../validation/check_application.ts";
+import { applicationAddresses } from "../core/addresses.ts";
 import { sharesMounts } from "../core/start_plan.ts";
 import { isStoppedInPlace, type Observed } from "../core/problems.ts";
 

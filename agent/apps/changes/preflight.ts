@@ -34,7 +34,8 @@ import { newId } from "../../workloads/mod.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { StoredRevision } from "../store/revisions.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
-import { refusal, specOf } from "../validation/check_application.ts";
+import { refusal } from "../validation/check_application.ts";
+import { specOf } from "../core/addresses.ts";
 import {
   failoverProblem,
   failoverWarning,

@@ -22,7 +22,7 @@ import { hasData } from "../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { conflicts } from "../../scheduling/placement/uniqueness.ts";
-import { applicationAddresses } from "../validation/check_application.ts";
+import { applicationAddresses } from "./addresses.ts";
 import { dataChanges } from "./changed_data.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";

@@ -24,7 +24,7 @@ import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.t
 import { withDeployedLabelPlaces } from "../changes/label_places.ts";
 import type { ChangeOptions } from "../changes/types.ts";
 import { contentKeyAfter, withKeyedNames } from "../changes/content_names.ts";
-import type { WorkloadCalls } from "../rollout/app_controller.ts";
+import type { WorkloadCalls } from "../replica_calls.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";

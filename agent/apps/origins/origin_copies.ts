@@ -12,7 +12,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
-import type { WorkloadCalls } from "../rollout/app_controller.ts";
+import type { WorkloadCalls } from "../replica_calls.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";

@@ -32,6 +32,7 @@ import type { LiveNode } from "../core/global_services.ts";
 import type { AbsentPrimary, AppStep } from "../core/situation.ts";
 import { conditionsOf, missesRecords, startsNothing } from "../../cluster/core/liveness/conditions.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
+import type { WorkloadCalls } from "../replica_calls.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -48,21 +49,6 @@ const LOG_MS = 3_000;
 
 /** Codes of non-retryable errors. */
 const FINAL: readonly RuntimeError["code"][] = ["invalid", "not-found", "unauthenticated", "denied"];
-
-/** Operations on workloads and volumes of the whole cluster. Implemented by `replicaCalls` in `agent/apps/mod.ts`. */
-export interface WorkloadCalls {
-  /** Stops a replica permanently, wherever it runs. */
-  stopReplica(id: string, options: OnBehalf): Promise<unknown>;
-  /** Pulls an image to a node that does not have it. */
-  pullImage(
-    nodeId: string,
-    image: { imageRef: string; imageDigest: string },
-    options: OnBehalf,
-  ): Promise<unknown>;
-  /** Returns the last `tail` lines of a workload's log. */
-  logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string>;
-  removeVolume(volume: { name: string; nodeId: string }, options: OnBehalf): Promise<unknown>;
-}
 
 export interface AppControllerOptions {
   nodeId: string;

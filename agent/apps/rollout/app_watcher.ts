@@ -6,13 +6,12 @@ import type { LocalNode } from "../../scheduling/placement/local_node.ts";
 import type { AppController } from "./app_controller.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { DependencyWatch } from "../core/dependency_watch.ts";
-import type { ReplicaBackups } from "../backups/replica_backups.ts";
 import { adjustExits } from "./replica_exits.ts";
 
 export interface AppWatcherOptions {
   store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "rulesOf" | "watch">;
   controller: Pick<AppController, "wake">;
-  replicaBackups: Pick<ReplicaBackups, "adjust">;
+  replicaBackups: { adjust(application: string): void };
   core: Pick<ClusterCore, "serve" | "replicas" | "rulesChanged">;
   manager: Pick<WorkloadManager, "endBackoff" | "list" | "makeExitFinal">;
   driver: Pick<CoreDriver, "input">;

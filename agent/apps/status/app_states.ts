@@ -32,7 +32,7 @@ import { publishedUrl } from "../../workloads/routes.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { StoredRevision } from "../store/revisions.ts";
 import { variantsOf } from "../volumes/app_volumes.ts";
-import { specOf } from "../validation/check_application.ts";
+import { specOf } from "../core/addresses.ts";
 import { Downtimes } from "../core/downtimes.ts";
 import { changesBetween } from "../core/plan.ts";
 import { replicaCount } from "../core/releases.ts";

@@ -15,8 +15,10 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import type { StoredRequests } from "../../cluster/core/contract.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
 import type { ApplicationRules, StoredRules } from "../../cluster/routes/service_rules.ts";
 import {
   type Address,
@@ -24,7 +26,7 @@ import {
   applicationId,
   conflicts,
 } from "../../scheduling/placement/uniqueness.ts";
-import type { RecordStore } from "../../cluster/records/records.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import {
   type ServiceGroup,
   type ServiceGroups,
@@ -33,14 +35,12 @@ import {
 } from "../../spec/service_groups.ts";
 import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { applicationAddresses } from "../validation/check_application.ts";
+import { applicationAddresses } from "../core/addresses.ts";
 import { applicationRules } from "../core/application_rules.ts";
 import { allDependencies } from "../core/releases.ts";
 import { serviceGroups } from "../core/service_groups.ts";
-import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "../core/situation.ts";
 import { type Author, checkAuthor, checkReleases } from "../validation/token_changes.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
 import { APP } from "./keys.ts";
 import { AppRecords } from "./records.ts";
 

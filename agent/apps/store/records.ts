@@ -1,5 +1,5 @@
-import { isDeepStrictEqual } from "node:util";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { isDeepStrictEqual } from "node:util";
 import {
   AppHostnamesSchema,
   type AppRecord,
@@ -11,12 +11,12 @@ import { numberOf } from "../../cluster/core/revision_key.ts";
 import type { Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
+import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import type { Origin } from "../core/apps_core.ts";
 import type { InheritedNames } from "../core/host_names.ts";
 import { MAX_APPLICATIONS } from "../core/limits.ts";
-import { PortAccessRecords } from "../../network/ports/access/records.ts";
-import { APP, DIRECTORIES, HOSTNAMES, ownerOf, REVISION, ROLLOUT, VERSIONS_PREFIX } from "./keys.ts";
 import { StoredDirectories } from "./directories.ts";
+import { APP, DIRECTORIES, HOSTNAMES, ownerOf, REVISION, ROLLOUT, VERSIONS_PREFIX } from "./keys.ts";
 import { AppRevisions } from "./revisions.ts";
 
 /** Typed access to the records of applications, which all members store. */

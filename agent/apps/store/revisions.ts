@@ -4,11 +4,11 @@ import type { Amount } from "../../cluster/records/core/quotas.ts";
 import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { SEALING_BYTES } from "../../cluster/records/wire.ts";
-import type { Garbage, QuotaSpace, RevisionSummary, StoredRevisions } from "../core/retention.ts";
-import { decodeRevision, encodeRevision } from "./revision_encoding.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
-import { APP, CONTENT, ownerOf, REVISION } from "./keys.ts";
+import type { Garbage, QuotaSpace, RevisionSummary, StoredRevisions } from "../core/retention.ts";
 import type { StoredDirectories } from "./directories.ts";
+import { APP, CONTENT, ownerOf, REVISION } from "./keys.ts";
+import { decodeRevision, encodeRevision } from "./revision_encoding.ts";
 
 /** Maximum number of decoded revisions in the cache. A revision can be large. */
 const MAX_CACHED = 64;

@@ -4,16 +4,13 @@ import type { Application, Content, Service, TakeOver } from "../../../proto/gen
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
-import { serviceLabel } from "../../cluster/core/routing/service_plan.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
-import { type Address, addressesOf, isOfDomain } from "../../scheduling/placement/uniqueness.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { hasOwnNetwork, joinedService, joinedWorkload } from "../../spec/namespaces.ts";
-import { overlap, parseHostPorts } from "../../spec/ports.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../../spec/mod.ts";
+import { checkClientDigest, isWorkloadName } from "../../spec/mod.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { checkNoTtl } from "../../spec/ttl.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -22,6 +19,7 @@ import { inOrder, replicaCount } from "../core/releases.ts";
 import { takeOverProblem } from "./take_over.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 import { fieldProblem, invalid } from "../../spec/invalid.ts";
+import { specOf } from "../core/addresses.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -148,54 +146,6 @@ export async function checkSecrets(
       throw refusal(action, "invalid", `service "${service.name}": ${error.reason}`);
     }
   }
-}
-
-/** Parses the template of a service. Throws `invalid` if it is malformed. */
-export function specOf({ template }: Service): WorkloadSpec {
-  return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
-}
-
-/**
- * Returns the names and ports that an application reserves in the cluster, so that no other application or workload can use them:
- * its own name, and the host names, domains, volumes and ports of its services. Throws an Error if two services conflict, for
- * example because they have the same domain.
- */
-export function applicationAddresses(name: string, services: readonly Service[]): Address[] {
-  const owners = new Map<string, { address: Address; service: string }>();
-  const add = (address: Address, service: string) => {
-    const key = `${address.kind}/${address.value}`;
-    const other = owners.get(key);
-    const isShared = address.kind === "volume" || address.kind === "HTTP port";
-    if (other !== undefined && !isShared) {
-      throw new Error(
-        `services "${other.service}" and "${service}" both have the ${address.kind} "${address.value}"`,
-      );
-    }
-    owners.set(key, { address, service });
-  };
-  const active = services.filter((service) => replicaCount(service) > 0);
-  for (const service of active) {
-    const spec = specOf(service);
-    if (spec.ports.length > 0) add({ kind: "name", value: serviceLabel(name, service.name) }, service.name);
-    for (const address of addressesOf(spec)) add(address, service.name);
-  }
-  // A service without replicas keeps its domains, so reserve them too. Skip the check for duplicates, because
-  // an active service may have the same domains, as in a blue-green deployment.
-  for (const service of services.filter((each) => !active.includes(each))) {
-    for (const address of addressesOf(specOf(service)).filter(isOfDomain)) {
-      owners.set(`${address.kind}/${address.value}`, { address, service: service.name });
-    }
-  }
-  const shared = [...owners.values()].map(({ address }) => address);
-  const ports = shared.filter(({ kind }) => kind.endsWith("port")).map(({ value }) => ({
-    value,
-    ...parseHostPorts(value),
-  }));
-  const clash = ports.find((a) => ports.some((b) => a !== b && overlap(a, b)));
-  if (clash !== undefined) {
-    throw new Error(`port ${clash.value} is used by two services, but cannot be shared`);
-  }
-  return [{ kind: "name", value: name }, ...shared];
 }
 
 function checkService(service: Service, names: ReadonlySet<string>): void {

@@ -4,7 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Images } from "../../storage/images/images.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
-import type { WorkloadCalls } from "../rollout/app_controller.ts";
+import type { WorkloadCalls } from "../replica_calls.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { type KnownVersion, pulledVersion } from "../core/image_versions.ts";

@@ -16,7 +16,7 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 import { raisedLimitInRevision } from "../../apps/store/revision_encoding.ts";
-import { applicationAddresses } from "../../apps/validation/check_application.ts";
+import { applicationAddresses } from "../../apps/core/addresses.ts";
 import { BY_CLUSTER } from "../../apps/validation/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
