@@ -36,6 +36,8 @@ export interface RecordSubject {
    * `app/NAME`.
    */
   subject: string;
+  /** The name that users know the record by, if `subject` has only an id. Any role may see it. */
+  name?: string;
   /** Describes, for the operator, what effect this record has on the cluster. Never contains a secret. */
   detail: string;
   /**

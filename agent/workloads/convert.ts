@@ -48,6 +48,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     stall: workload.stall,
     backupAtMs: BigInt(workload.backup?.atMs ?? 0),
     backupProblem: workload.backup?.problem,
+    backupReasonOffset: workload.backup?.reasonOffset,
     restartAtMs: BigInt(phase === "backing-off" ? workload.restartAtMs ?? 0 : 0),
   });
 }

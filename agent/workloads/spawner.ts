@@ -206,7 +206,7 @@ export async function checkMounts(
 function checkRunning({ closing, isShuttingDown }: WorkloadContext): void {
   if (!closing.signal.aborted && !isShuttingDown) return;
   const reason = isShuttingDown ? "the node is shutting down" : "the agent is stopping";
-  throw new RuntimeError("unavailable", `Cannot spawn the workload: ${reason}`);
+  throw new RuntimeError("unavailable", { action: "spawn the workload", reason });
 }
 
 async function start(

@@ -54,6 +54,8 @@ export interface WorkloadBackup {
   atMs?: number;
   /** Reason why the latest attempt failed; empty if it succeeded. */
   problem: string;
+  /** Where in `problem` the reason begins, after the action that has failed. */
+  reasonOffset?: number;
 }
 
 /** Why a node has evicted a workload: it cannot serve the workload, and asks other nodes to take it over. */

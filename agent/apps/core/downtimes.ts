@@ -1,5 +1,12 @@
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { absenceOf, isAvailable, type Observed, type Problem, unhealthyProblem } from "./problems.ts";
+import {
+  absenceOf,
+  isAvailable,
+  type Observed,
+  type Problem,
+  problemOf,
+  unhealthyProblem,
+} from "./problems.ts";
 
 /**
  * How long a rollout may leave a service without a serving replica before this is reported as a problem, in
@@ -57,10 +64,12 @@ export class Downtimes {
       const stalled = instances.find(({ impairment }) => impairment?.status === "stalled");
       if (stalled === undefined && nowMs - after.get(name)! < BRIEF_UPDATE_MS) return [];
       const successor = instances.find(({ workload }) => !replicaIds.includes(workload.id));
-      return unhealthyProblem(name, instances) ?? {
+      const shown = stalled ?? successor ?? instances.at(0);
+      return unhealthyProblem(name, instances) ?? problemOf(name, {
         status: "down",
-        text: `"${name}" is down during a rollout: ${absenceOf(stalled ?? successor ?? instances.at(0))}`,
-      };
+        isNodeUnreachable: shown?.isLive === false,
+        predicate: `is down during a rollout: ${absenceOf(shown)}`,
+      });
     });
   }
 }

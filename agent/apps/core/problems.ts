@@ -1,4 +1,4 @@
-import type { AppRollout, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRollout, AppState, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { failsToWake } from "../../cluster/core/workload_change.ts";
@@ -8,12 +8,27 @@ import { endOf } from "./readiness.ts";
 /** The statuses of a service that has a problem, worst first. */
 export const PROBLEMS = ["down", "degraded", "unhealthy"] as const;
 
-/** A current problem of a service. `text` is a sentence that includes the service's name. */
+/** A current problem of a service. */
 export interface Problem {
   status: typeof PROBLEMS[number];
+  service: string;
+  /** A sentence that consists of the service's name and `predicate`. */
   text: string;
+  /** What is wrong, without the service's name, such as "is down: no node runs it". */
+  predicate: string;
   /** Set if no replica of the service works: each is missing, or fails a required health check. */
   isTotal?: boolean;
+  /** Set if the service counts as down, but a replica may still serve. */
+  mayServe?: boolean;
+  /** Set if the reason is that the replica's node is unreachable. */
+  isNodeUnreachable?: boolean;
+}
+
+/** The state of an application, with the problems that its `troubles` describe. */
+export type AppReport = AppState & { problems: readonly Problem[] };
+
+export function problemOf(service: string, fields: Omit<Problem, "service" | "text">): Problem {
+  return { ...fields, service, text: `"${service}" ${fields.predicate}` };
 }
 
 /** The replicas of an application as the cluster knows them. */
@@ -38,11 +53,8 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
   return services.flatMap(({ service, replicaIds, nodes }): Problem | [] => {
     const { name } = service!;
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
-      return {
-        status: "down",
-        isTotal: true,
-        text: `"${name}" is down: no schedulable node meets its constraints`,
-      };
+      const predicate = "is down: no schedulable node meets its constraints";
+      return problemOf(name, { status: "down", isTotal: true, predicate });
     }
     const unavailable = unavailableIds({ service, replicaIds }, observed);
     const absent = unavailable.filter((id) => !isStoppedInPlace(id, observed) || isLeftStopped(id, observed));
@@ -59,21 +71,21 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       // mirrored volumes keeps running without the agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
-      const verb = mayServe ? "may be" : "is";
-      return isTotal ? { status: "down", isTotal, text: `"${name}" ${verb} down: ${reason}` } : {
-        status: "degraded",
-        text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
-      };
+      const isNodeUnreachable = instance?.isLive === false && !isLeftStopped(absent[0], observed);
+      if (isTotal) {
+        const predicate = `${mayServe ? "may be" : "is"} down: ${reason}`;
+        return problemOf(name, { status: "down", isTotal, mayServe, isNodeUnreachable, predicate });
+      }
+      const predicate = `lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`;
+      return problemOf(name, { status: "degraded", isNodeUnreachable, predicate });
     }
     const unchecked = replicaIds.flatMap((id) => observed.instances.get(id)?.workload ?? []).find(
       servesUnchecked,
     );
     if (unchecked === undefined) return [];
     const reason = unchecked.healthReason && `: ${unchecked.healthReason}`;
-    return {
-      status: "unhealthy",
-      text: `"${name}" serves although its health check has never passed${reason}`,
-    };
+    const predicate = `serves although its health check has never passed${reason}`;
+    return problemOf(name, { status: "unhealthy", predicate });
   });
 }
 
@@ -83,12 +95,9 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
  */
 export function unhealthyProblem(service: string, instances: readonly ListedInstance[]): Problem | undefined {
   const instance = instances.find(isOnlyUnhealthy);
-  return instance &&
-    {
-      status: "unhealthy",
-      isTotal: true,
-      text: `"${service}" gets requests although ${absenceOf(instance)}`,
-    };
+  if (instance === undefined) return undefined;
+  const predicate = `gets requests although ${absenceOf(instance)}`;
+  return problemOf(service, { status: "unhealthy", isTotal: true, predicate });
 }
 
 /** Returns whether an instance is running and its only known problem is a failing health check. */

@@ -37,6 +37,7 @@ import { Downtimes } from "../core/downtimes.ts";
 import { changesBetween } from "../core/plan.ts";
 import { replicaCount } from "../core/releases.ts";
 import {
+  type AppReport,
   isStoppedInPlace,
   observe,
   type Observed,
@@ -70,7 +71,7 @@ export class AppStates {
    * `application` is empty, returns all applications without their revisions, ordered by name. Computing URLs
    * is the slowest part; set `hasUrls` to false to skip it.
    */
-  list(application: string, { hasUrls = true } = {}): AppState[] {
+  list(application: string, { hasUrls = true } = {}): AppReport[] {
     const { store, core } = this.#options;
     // Which nodes are reachable. Computed lazily, because computing it lists all nodes, and only mirrored
     // volumes need it.
@@ -101,7 +102,7 @@ export class AppStates {
     });
   }
 
-  #state(name: string, { reach, hasUrls }: { reach: NodeReach; hasUrls: boolean }): AppState | undefined {
+  #state(name: string, { reach, hasUrls }: { reach: NodeReach; hasUrls: boolean }): AppReport | undefined {
     const { store, core, urls } = this.#options;
     const record = store.record(name);
     if (record === undefined) return undefined;
@@ -119,7 +120,7 @@ export class AppStates {
     const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
     const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
     const problems = status === undefined ? problemsOf(shown?.services ?? [], observed) : lasting;
-    return create(AppStateSchema, {
+    const state = create(AppStateSchema, {
       name,
       revision: BigInt(numberOf(rollout?.serving ?? "")),
       status: status ?? PROBLEMS.find((worst) => problems.some(({ status }) => status === worst)) ??
@@ -132,6 +133,7 @@ export class AppStates {
       minCopies: shown?.minCopies,
       pendingMoves: pendingMoveSentences(instances),
     });
+    return { ...state, problems };
   }
 
   #service(

@@ -10,7 +10,7 @@ import type { RecordKinds, RecordSubject } from "../../rpc/mod.ts";
  * A setting or other cluster record that a revoked node was the last to write, and that an operator must
  * review; see the protobuf message `Unconfirmed`.
  */
-export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
+export type UnconfirmedItem = Omit<Unconfirmed, "$typeName"> & Pick<RecordSubject, "name">;
 
 export interface UnconfirmedRecordsOptions {
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
@@ -103,9 +103,9 @@ export class UnconfirmedRecords {
     for (const record of records.table.records) {
       const nodeId = records.writers.unconfirmedWriter(record);
       if (nodeId === undefined) continue;
-      const { subject, detail } = subjectOf(record, this.#options);
+      const { subject, name, detail } = subjectOf(record, this.#options);
       const key = `${nodeId} ${subject}`;
-      const item = { node: nodeId, subject, detail, suspended: records.writers.isQuarantined(record) };
+      const item = { node: nodeId, subject, name, detail, suspended: records.writers.isQuarantined(record) };
       if (!found.has(key)) found.set(key, { nodeId, item, records: [] });
       found.get(key)!.records.push(record);
     }

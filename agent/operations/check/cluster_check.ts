@@ -8,7 +8,7 @@ import { compareFindings, type Finding, identityOf } from "./core/finding.ts";
 import { ownerOf } from "./core/owner_findings.ts";
 import { withOutage } from "./list/outage_findings.ts";
 import type { ProbedFindings } from "./list/probed_findings.ts";
-import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppReport } from "../../apps/core/problems.ts";
 import { type Outage, strandedWorkloads } from "./core/outage.ts";
 import { liveNodes, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { resolveDomains } from "./domain_addresses.ts";
@@ -28,7 +28,7 @@ export interface ClusterCheckOptions extends ProbesOptions, RuleSources, Omit<Pr
 /** The results of a health check, and the cluster state from which they were derived. */
 export interface CheckResult {
   snapshot: Snapshot;
-  applications: readonly AppState[];
+  applications: readonly AppReport[];
   findings: Finding[];
 }
 

@@ -9,7 +9,7 @@ import { Allowlist, splitEntry } from "../../../runtime/access/allowlist.ts";
 import { type DiskLevel, diskLevelOf, RESOURCES } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { removablePackages } from "../../../runtime/machine/host_packages.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { bareReason, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -76,7 +76,10 @@ export async function probeNode(
   const [disk, stored, refusal, restic, copyRefusal, closed, tunnelPaths, trialFailure] = await Promise.all([
     fullestDisk(options),
     imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
-    manager.checkNode().then(() => "", reasonOf),
+    manager.checkNode().then(
+      () => ({}),
+      (error) => ({ refusal: reasonOf(error), refusalReason: bareReason(error) }),
+    ),
     probeRestic(options),
     options.copyFiles.refusal(0).catch(reasonOf),
     Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(options, nodeId))),
@@ -104,7 +107,7 @@ export async function probeNode(
       .filter(({ path, mirror }) => path === undefined && mirror === undefined).map(({ id }) => id),
     refusesCopies: copyRefusal !== undefined,
     copyDefect: await options.copyFiles.defect().catch(reasonOf),
-    refusal,
+    ...refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
     closedPorts: closed.flat().filter(({ isUdp }) => !isUdp),
     closedUdpPorts: closed.flat().filter(({ isUdp }) => isUdp),

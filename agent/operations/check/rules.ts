@@ -24,7 +24,7 @@ import { mountFindings } from "./core/mount_findings.ts";
 import { firewallFindings, networkFindings } from "./core/network_findings.ts";
 import { closedPortFindings, intendedDrops } from "./core/ports/closed_ports.ts";
 import { nodeFinding, ownerFindings, strandedFindings } from "./core/owner_findings.ts";
-import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppReport } from "../../apps/core/problems.ts";
 import { liveNodes, type Snapshot } from "./core/snapshot.ts";
 import { privateUrlFindings, settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
@@ -70,7 +70,7 @@ export interface Facts {
   /** Name of the checked application or workload. Set only in the scope `application`. */
   name?: string;
   snapshot: Snapshot;
-  applications: readonly AppState[];
+  applications: readonly AppReport[];
   instances: readonly ListedInstance[];
   /** The node's stores. They cover the whole cluster in every scope. */
   sources: RuleSources;

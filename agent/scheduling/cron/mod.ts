@@ -121,7 +121,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
         const remedy = env.length > 0
           ? `${commandLine`hypercore stop ${id}`}, and spawn it with new variables`
           : undefined;
-        return { detail: `${name && `${name}: `}${imageRef} at "${cron}"`, remedy };
+        return { name, detail: `${name && `${name}: `}${imageRef} at "${cron}"`, remedy };
       },
     },
   };

@@ -1,7 +1,7 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { bareReason, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -120,7 +120,7 @@ export class Backups implements AsyncDisposable {
       return await this.lead({ volumes: [{ name, nodeId }], isWhole: false }, { signal });
     }
     return await this.lead(scopesOf(workload).group, { signal }).catch((error) => {
-      if (!signal.aborted) manager.backedUp(workload.id, { problem: reasonOf(error) });
+      if (!signal.aborted) manager.backedUp(workload.id, failureOf(error));
       throw error;
     });
   }
@@ -186,7 +186,7 @@ export class Backups implements AsyncDisposable {
       if (error instanceof PauseTooLong) {
         // Show this backup failure in the status of the volume's workloads, even if a user started the
         // backup, because their periodic backups will fail in the same way.
-        for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, { problem: error.message });
+        for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, failureOf(error));
       }
       throw error;
     }).finally(() => this.#parts.delete(part));
@@ -359,7 +359,7 @@ export class Backups implements AsyncDisposable {
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
-    manager.backedUp(id, { atMs: newestMs && Math.min(newestMs, nowMs()), problem: overrun?.message ?? "" });
+    manager.backedUp(id, { atMs: newestMs && Math.min(newestMs, nowMs()), ...failureOf(overrun ?? "") });
   }
 
   async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {
@@ -375,7 +375,7 @@ export class Backups implements AsyncDisposable {
       // Do not report the failure if the workload is leaving. After a move, its new node backs it up.
       if (!ok && !this.#closing.signal.aborted && workload.phase !== "stopping") {
         log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
-        manager.backedUp(id, { problem: reasonOf(error) });
+        manager.backedUp(id, failureOf(error));
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
@@ -428,6 +428,12 @@ export class Backups implements AsyncDisposable {
  * included its volumes.
  */
 class Superseded extends Error {}
+
+/** Returns the status of a workload's backups after this error. */
+function failureOf(error: unknown): { problem: string; reasonOffset: number } {
+  const problem = reasonOf(error);
+  return { problem, reasonOffset: Math.max(0, problem.lastIndexOf(bareReason(error))) };
+}
 
 /** A workload with periodic backups. */
 export interface Scheduled {

@@ -11,13 +11,9 @@ import type { ListedInstance } from "../../../agent/cluster/core/reads.ts";
 import { ClusterCheck, type ClusterCheckOptions } from "../../../agent/operations/check/cluster_check.ts";
 import type { VolumeInfo, WorkloadInfo } from "../../../agent/operations/check/core/snapshot.ts";
 import { NOW_MS, Scene } from "../../../agent/operations/check/core/testing.ts";
-import { observe, problemsOf, unavailableIds } from "../../../agent/apps/core/problems.ts";
+import { type AppReport, observe, problemsOf, unavailableIds } from "../../../agent/apps/core/problems.ts";
 import { PLAIN } from "../../../agent/storage/volumes/core/mirroring.ts";
-import {
-  type AppState,
-  AppStateSchema,
-  ServiceReleaseSchema,
-} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppStateSchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { AppHomeSchema } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { diskFull } from "../../../runtime/lib/errors.ts";
@@ -114,7 +110,7 @@ class Site extends Scene {
     return create(AppHomeSchema, { node: "n1", nodeId: "n1", folders });
   }
 
-  #applications(): AppState[] {
+  #applications(): AppReport[] {
     const instanceOf = ({ nodeId, state }: WorkloadInfo) =>
       fake<ListedInstance>({ nodeName: nodeId, isLive: this.#isLive(nodeId), workload: state });
     const observed = observe(this.workloads.map(instanceOf), undefined);
@@ -128,10 +124,9 @@ class Site extends Scene {
           })
         );
         const problems = problemsOf(releases, observed);
-        return create(AppStateSchema, {
+        const state = create(AppStateSchema, {
           name,
           status: problems.at(0)?.status ?? "running",
-          troubles: problems.map(({ text }) => text),
           services: releases.map((release) => ({
             name: release.service!.name,
             replicas: 1,
@@ -139,6 +134,7 @@ class Site extends Scene {
             workloadIds: release.replicaIds,
           })),
         });
+        return { ...state, problems };
       },
     );
   }

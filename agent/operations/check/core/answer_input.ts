@@ -1,4 +1,4 @@
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppReport } from "../../../apps/core/problems.ts";
 import type { Finding } from "./finding.ts";
 import type { Outage } from "./outage.ts";
 import type { Snapshot } from "./snapshot.ts";
@@ -9,7 +9,7 @@ import type { Snapshot } from "./snapshot.ts";
  */
 export interface AnswerInput {
   snapshot: Snapshot;
-  applications: readonly AppState[];
+  applications: readonly AppReport[];
   /**
    * What happens next to the workloads of unreachable nodes. If absent, a service that is failing over counts
    * as down.

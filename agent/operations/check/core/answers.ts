@@ -3,7 +3,7 @@
  *
  * @module
  */
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppReport } from "../../../apps/core/problems.ts";
 import { isNamedAfter, setAsideFrom } from "../../../../runtime/volumes/names.ts";
 import { backupAnswer, type BackupState } from "./backup_answer.ts";
 import { dataAnswer, type DataState } from "./data_answer.ts";
@@ -75,7 +75,7 @@ export function allAnswers(knowledge: AnswerInput, includes?: (owner: Owner) => 
 function narrower({ snapshot, outage, findings = [] }: AnswerInput) {
   const missing = findings.filter(({ topic }) => topic === "missing");
   const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
-  return (applications: readonly AppState[], workloads: Snapshot["workloads"]): AnswerInput => {
+  return (applications: readonly AppReport[], workloads: Snapshot["workloads"]): AnswerInput => {
     const used = workloads.flatMap(({ volumes }) => volumes);
     // Also take volume names from the services' definitions, because a stopped service has no known workload
     // while its node is down.

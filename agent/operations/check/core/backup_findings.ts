@@ -2,7 +2,7 @@ import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import type { Finding } from "./finding.ts";
-import { backupCommand, durationText, type Snapshot } from "./snapshot.ts";
+import { backupCommand, durationText, type Snapshot, type WorkloadInfo } from "./snapshot.ts";
 
 /** Number of backup intervals without a backup after which the backup counts as late. */
 const LATE_INTERVALS = 2;
@@ -30,7 +30,7 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
       text: backupText(lateness, { problem: state.backupProblem }),
       remedy: backupRemedy(`"${command}"`, state.backupProblem),
       summary: {
-        text: backupSummary(state.backupProblem),
+        text: backupSummary(state),
         remedy: backupRemedy(
           `"hypercore backup APP" or "hypercore volume backup VOLUME"`,
           state.backupProblem,
@@ -56,14 +56,12 @@ function backupRemedy(command: string, problem: string): string {
 }
 
 /**
- * Returns a summary that says that a backup is late or, if there is a `problem`, is failing. The text is the
+ * Returns a summary that says that a backup is late or, if it has a problem, is failing. The text is the
  * same for all workloads and volumes with the same cause.
  */
-function backupSummary(problem: string): string {
-  if (problem === "") return "it has no recent backup";
-  return `it cannot be backed up: ${
-    withoutVolumes(problem.replace(/^.*Cannot back up volume "[^"]+": /s, ""))
-  }`;
+function backupSummary({ backupProblem, backupReasonOffset }: WorkloadInfo["state"]): string {
+  if (backupProblem === "") return "it has no recent backup";
+  return `it cannot be backed up: ${withoutVolumes(backupProblem.slice(backupReasonOffset))}`;
 }
 
 /** Returns a finding if offsite backups are late or failing. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppStateSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { problemOf } from "../../../apps/core/problems.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { withCauses } from "./causes.ts";
 import { isWrongNow } from "./finding.ts";
@@ -13,12 +14,15 @@ import { problemsOf, Scene } from "./testing.ts";
 function causesIn(scene: Scene, down: string[] = []): string[] {
   const applications = Array.from(
     Map.groupBy(down, (each) => each.split("/")[0]),
-    ([name, all]) =>
-      create(AppStateSchema, {
+    ([name, all]) => ({
+      ...create(AppStateSchema, {
         name,
         services: all.map((each) => ({ name: each.split("/")[1], replicas: 1, workloadIds: [`${each}.1`] })),
-        troubles: all.map((each) => `"${each.split("/")[1]}" is down: it does not run`),
       }),
+      problems: all.map((each) =>
+        problemOf(each.split("/")[1], { status: "down", predicate: "is down: it does not run" })
+      ),
+    }),
   );
   const findings = [
     ...withDown(ownerFindings(scene, []), downFindings(applications, [])),
@@ -79,7 +83,9 @@ Deno.test("backups that fail for one reason have one summary", () => {
   const scene = new Scene(3);
   for (const name of ["a", "b"]) {
     const { state } = scene.run(`${name}/db.1`, { backup: {} }, { volumes: [scene.volume(name)] });
-    state.backupProblem = `Cannot back up volume "${name}": the disk of "n2" is full`;
+    const action = `Cannot back up volume "${name}": `;
+    state.backupProblem = `${action}the disk of "n2" is full`;
+    state.backupReasonOffset = action.length;
   }
   const [a, b] = lateBackups(scene);
   assert.deepEqual([a.summary?.text, a.blamed], ['it cannot be backed up: the disk of "n2" is full', ["n2"]]);

@@ -4,12 +4,17 @@
  *
  * @module
  */
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { mergeSentences, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
 import { failsToWake } from "../../../cluster/core/workload_change.ts";
-import { absenceOf, isKnownToServe, isOnlyUnhealthy } from "../../../apps/core/problems.ts";
+import {
+  absenceOf,
+  type AppReport,
+  isKnownToServe,
+  isOnlyUnhealthy,
+  type Problem,
+} from "../../../apps/core/problems.ts";
 import type { Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
@@ -22,7 +27,7 @@ const MAX_CAUSES = 3;
  * standalone workload that is not healthy.
  */
 export function downFindings(
-  applications: readonly AppState[],
+  applications: readonly AppReport[],
   instances: readonly ListedInstance[],
 ): Finding[] {
   return [...applications.flatMap(ofApplication), ...instances.flatMap(ofWorkload)];
@@ -32,14 +37,14 @@ export function downFindings(
  * Returns warnings about applications that are serving, but have too few healthy replicas or are not running
  * the revision that was last deployed.
  */
-export function degradedFindings(applications: readonly AppState[]): Finding[] {
+export function degradedFindings(applications: readonly AppReport[]): Finding[] {
   return applications.flatMap((application) => {
-    const { name: subject, status, problem, troubles, revision } = application;
+    const { name: subject, status, problem, problems, revision } = application;
     if (["failed", "rolling out", "removing"].includes(status)) return [];
     const found: Finding[] = [];
-    const sentences = troubles.filter((text) => !isAboutDownService(text, application));
-    if (sentences.length > 0) {
-      found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(subject, sentences) });
+    const lesser = problems.filter((each) => !isAboutDownService(each, application));
+    if (lesser.length > 0) {
+      found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(subject, lesser) });
     }
     if (problem !== "") {
       const text = `its last update failed: ${problem}`;
@@ -63,25 +68,29 @@ export function withDown(forecasts: readonly Finding[], down: readonly Finding[]
   for (const each of down) {
     const known = lines.get(keyOf(each));
     if (known?.outcome !== "down") lines.set(keyOf(each), each);
-    else if (addsNews(each.text, known.text)) {
-      lines.set(keyOf(each), { ...known, text: `${known.text} (${each.text})`, summary: each.summary });
+    else if (addsNews(each, known)) {
+      const mayServe = known.mayServe || each.mayServe;
+      lines.set(keyOf(each), {
+        ...known,
+        text: `${known.text} (${each.text})`,
+        summary: each.summary,
+        mayServe,
+      });
     }
   }
   return [...lines.values()];
 }
 
 /**
- * Returns whether the text `causes`, which explains why a service is down, adds information to the existing
- * text `verdict`. It does if it names a cause other than an unreachable node, or if exactly one of the two
- * texts says "may be down".
+ * Returns whether a report of why a service is down adds information to an existing verdict. It does if it names
+ * a cause other than an unreachable node, or if only one of the two says that the service may still serve.
  */
-function addsNews(causes: string, verdict: string): boolean {
-  return causes.includes("may be down") !== verdict.includes("may be down") ||
-    causes.split("; ").some((cause) => !cause.endsWith('" is unreachable'));
+function addsNews(report: Finding, verdict: Finding): boolean {
+  return !report.namesOnlyUnreachable || Boolean(report.mayServe) !== Boolean(verdict.mayServe);
 }
 
-function ofApplication(application: AppState): Finding[] {
-  const { name, status, problem, troubles } = application;
+function ofApplication(application: AppReport): Finding[] {
+  const { name, status, problem, problems } = application;
   const line = { ...status === "unhealthy" ? UNHEALTHY : DOWN, topic: "application", subject: name };
   if (status === "failed") {
     return [{
@@ -90,17 +99,20 @@ function ofApplication(application: AppState): Finding[] {
       remedy: "correct the cause and deploy again, or remove the application",
     }];
   }
-  const sentences = troubles.filter((text) => isAboutDownService(text, application));
-  return sentences.length === 0 ? [] : [{ ...line, ...wordingOf(name, sentences) }];
+  const down = problems.filter((each) => isAboutDownService(each, application));
+  return down.length === 0 ? [] : [{ ...line, ...wordingOf(name, down) }];
 }
 
-function isAboutDownService(sentence: string, { services }: AppState): boolean {
-  return services.some(({ name, ready }) => ready === 0 && sentence.startsWith(`"${name}" `));
+function isAboutDownService({ service }: Problem, { services }: AppReport): boolean {
+  return services.some(({ name, ready }) => ready === 0 && name === service);
 }
 
-function wordingOf(name: string, sentences: readonly string[]): Pick<Finding, "text" | "remedy" | "summary"> {
-  const causes = mergeSentences(sentences);
-  const reasons = new Set(sentences.map((text) => withoutVolumes(text.replace(/^\S+ /, ""))));
+function wordingOf(
+  name: string,
+  problems: readonly Problem[],
+): Omit<Finding, "status" | "topic" | "subject"> {
+  const causes = mergeSentences(problems.map(({ text }) => text));
+  const reasons = new Set(problems.map(({ predicate }) => withoutVolumes(predicate)));
   const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
   const remedy =
     `look for the cause with "${commandLine`hypercore apps ${name}`}" and "${commandLine`hypercore logs ${name}`}"`;
@@ -108,7 +120,13 @@ function wordingOf(name: string, sentences: readonly string[]): Pick<Finding, "t
     text: `it has a service that ${[...reasons].slice(0, MAX_CAUSES).join("; or ")}`,
     remedy: `look for the cause with "hypercore apps APP" and "hypercore logs APP"`,
   };
-  return { text: causes.slice(0, MAX_CAUSES).join("; ") + more, remedy, summary };
+  return {
+    text: causes.slice(0, MAX_CAUSES).join("; ") + more,
+    remedy,
+    summary,
+    mayServe: problems.some(({ mayServe }) => mayServe),
+    namesOnlyUnreachable: more === "" && problems.every(({ isNodeUnreachable }) => isNodeUnreachable),
+  };
 }
 
 function ofWorkload(instance: ListedInstance): Finding[] {

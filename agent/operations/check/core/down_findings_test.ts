@@ -18,10 +18,12 @@ function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {
   const release = create(ServiceReleaseSchema, { service: { name: "web" }, replicaIds: ["w1"] });
   const observed = observe(instances, undefined);
   const application = create(AppStateSchema, {
-    troubles: problemsOf([release], observed).map(({ text }) => text),
     services: [{ name: "web", ready: 1 - unavailableIds(release, observed).length }],
   });
-  return downFindings([application], instances).map(({ status, text }) => `${status} ${text}`);
+  const problems = problemsOf([release], observed);
+  return downFindings([{ ...application, problems }], instances).map(({ status, text }) =>
+    `${status} ${text}`
+  );
 }
 
 Deno.test("check fails with the cause while a service on a live node does not serve", () => {

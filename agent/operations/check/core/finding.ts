@@ -23,6 +23,10 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   probedAtMs?: number;
   commands?: string[];
   outcome?: PredictedOutcome["outcome"] | "down" | "unhealthy";
+  /** Set if the subject counts as down, but may still serve on a node whose agent does not respond. */
+  mayServe?: boolean;
+  /** Set if the text gives no other reason for the problem than unreachable nodes. */
+  namesOnlyUnreachable?: boolean;
   maxLossMs?: number;
   /**
    * Ids of nodes whose failure would explain this problem; any one of them is enough. `withCauses` derives

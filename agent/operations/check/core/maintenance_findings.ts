@@ -106,13 +106,9 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
   });
 }
 
-/**
- * Returns the display name of a quarantined cluster record. A schedule's `subject` contains only an id, so
- * its name is added from `detail`. The rest of `detail` is omitted, because only administrators may see it.
- */
-function itemName({ subject, detail }: UnconfirmedItem): string {
-  const name = subject.startsWith("schedule/") ? /^([\w.-]{1,64}): /.exec(detail)?.[1] : undefined;
-  return name === undefined ? subject : `${subject} (${name})`;
+/** Returns the display name of a quarantined record. Leaves out an invalid name, which a hostile node may have written. */
+function itemName({ subject, name = "" }: UnconfirmedItem): string {
+  return /^[\w.-]{1,64}$/.test(name) ? `${subject} (${name})` : subject;
 }
 
 function failureOf(

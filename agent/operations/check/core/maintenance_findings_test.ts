@@ -69,7 +69,7 @@ Deno.test("what a revocation has suspended is named, the rarest kinds first", ()
   const item = (subject: string, detail = "") => ({ node: "n1", subject, detail, suspended: true });
   const [{ text, remedy }, ...others] = quarantineFindings([
     ...Array.from({ length: MAX_NAMED_ITEMS }, (_, at) => item(`api-token/t${at}`, "admin")),
-    item("schedule/0a1b", 'report: box:1 at "@daily"'),
+    { ...item("schedule/0a1b", 'report: box:1 at "@daily"'), name: "report" },
     { ...item("secret/db"), node: "n2", suspended: false },
   ]);
   assert.match(text, /until you confirm them: schedule\/0a1b \(report\), api-token\/t0, .* and 1 more$/);

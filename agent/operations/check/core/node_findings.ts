@@ -131,7 +131,7 @@ export function ownProblems(
     // Record this node as the cause of the problem, unless its only fault is a bad network link. A bad link
     // cannot be why the node refuses new workloads.
     const blamed = conditions?.join() === "network" ? [] : [id];
-    const text = `it accepts no new workloads: ${probe.refusal.replace(/^Cannot [^:]+: /, "")}`;
+    const text = `it accepts no new workloads: ${probe.refusalReason || probe.refusal}`;
     found.push({ status: "critical", topic: "runtime", subject, text, remedy, blamed });
   } else if (probe.trialFailure !== "") {
     found.push({ status: "critical", topic: "runtime", subject, text: probe.trialFailure, remedy: "" });

@@ -136,9 +136,8 @@ function downOf(
   const [home] = homes;
   // Say "may be down" if all these workloads have mirrored volumes and were last seen running. If only their
   // node's agent has failed, they are still running.
-  const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
-    ? "may be down"
-    : "down now";
+  const mayServe = down.every(({ state }) => state.mirrored && state.status === "running");
+  const verdict = mayServe ? "may be down" : "down now";
   const remedy = home === undefined ? `look for the cause with "hypercore events"` : restartAdvice(home);
   return {
     status: "critical",
@@ -147,7 +146,8 @@ function downOf(
       home === undefined ? "" : `, waiting for ${someOf(homes)}`
     }`,
     remedy,
-    summary: { text: verdict === "down now" ? "it is down now" : "it may be down", remedy },
+    summary: { text: mayServe ? "it may be down" : "it is down now", remedy },
+    mayServe,
   };
 }
 

@@ -1,4 +1,4 @@
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppReport } from "../../../apps/core/problems.ts";
 import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { isHealthy, servesUnchecked } from "../../../cluster/core/instances.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
@@ -62,16 +62,16 @@ export function runningAnswer(knowledge: AnswerInput): Answer<RunningState> {
   return { state, text: services.length === 1 ? `${details}.` : `${count}. ${details}.` };
 }
 
-function servicesOf(application: AppState, knowledge: AnswerInput): Service[] {
-  const { status, troubles } = application;
+function servicesOf(application: AppReport, knowledge: AnswerInput): Service[] {
+  const { status, problems } = application;
   if (status === "removing") return [];
-  const isUpdating = status === "rolling out" && troubles.length === 0;
+  const isUpdating = status === "rolling out" && problems.length === 0;
   const failure = isUpdating ? "starting" : status === "unhealthy" ? "unhealthy" : "down";
   return application.services.map(({ name, ready, replicas, stopped, workloadIds }): Service => {
     const service = { name: `${application.name}/${name}` };
     if (ready > 0) return { ...service, activity: "running" };
     // A global service has no replicas while no node meets its constraints, which is a problem.
-    const hasTrouble = troubles.some((text) => text.startsWith(`"${name}" `));
+    const hasTrouble = problems.some((each) => each.service === name);
     if (replicas === 0 && !hasTrouble) return { ...service, activity: "scaledToZero" };
     if (replicas > 0 && stopped >= replicas) return { ...service, activity: "stopped" };
     const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))

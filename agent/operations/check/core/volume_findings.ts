@@ -8,9 +8,9 @@ import {
   divergence,
   isInFirstSync,
   minCopiesOf,
+  mirrorFaults,
   mirrorProblem,
   mirrorState,
-  mirrorWarnings,
 } from "../../../storage/volumes/core/mirroring.ts";
 import type { Finding } from "./finding.ts";
 import { backupTimes, isReplacedData, liveMirrors, nodeName, reachIn, type Snapshot } from "./snapshot.ts";
@@ -76,10 +76,8 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
         blamed,
       });
     }
-    for (const warning of mirrorWarnings(volume.register)) {
-      const [text, ...advice] = warning.split("; ");
-      const aspect = text.replace(/\d+/g, "N");
-      found.push({ status: "warning", topic: "copies", subject, aspect, text, remedy: advice.join("; ") });
+    for (const fault of mirrorFaults(volume.register)) {
+      found.push({ status: "warning", topic: "copies", subject, ...fault });
     }
     const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
       backupTimes(volume, new Set([holder])).length > 0;

@@ -125,7 +125,7 @@ export class FindingList implements AsyncDisposable {
     // Do not report problems of an application that is being updated, because an update may briefly interrupt
     // a service.
     const updating = new Set(
-      look.applications.filter((each) => isUpdating(each) && each.troubles.length === 0).map(({ name }) =>
+      look.applications.filter((each) => isUpdating(each) && each.problems.length === 0).map(({ name }) =>
         name
       ),
     );

@@ -7,6 +7,7 @@ import { divergedName } from "../../../../runtime/volumes/names.ts";
 import { fake, fakeClients } from "../../../../tests/support/fake.ts";
 import { FakeTime } from "../../../../tests/support/fake_time.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
+import { type AppReport, problemOf } from "../../../apps/core/problems.ts";
 import { ClusterCheck, type ClusterCheckOptions } from "../cluster_check.ts";
 import { type Finding, identityOf } from "../core/finding.ts";
 import { Scene } from "../core/testing.ts";
@@ -18,7 +19,8 @@ const { signal } = new AbortController();
 /** Returns the list of three nodes, which answer probes as `scene` describes them, and of the application shop. */
 function site() {
   const scene = new Scene(3);
-  const shop = create(AppStateSchema, { name: "shop", status: "running", revision: 3n });
+  const state = create(AppStateSchema, { name: "shop", status: "running", revision: 3n });
+  const shop: AppReport = { ...state, problems: [] };
   const count = { probes: 0, senders: 0 };
   const probe = (id: string) => () => {
     count.probes++;
@@ -70,9 +72,15 @@ function outage() {
     workloadIds: [`shop/${name}.1`, `shop/${name}.2`],
   }));
   shop.services = create(AppStateSchema, { services }).services;
-  shop.troubles = ['"api" is down', '"web" lacks 1 of 2 replicas'].map((text) =>
-    `${text}: its node "n1" is unreachable`
-  );
+  const reason = 'its node "n1" is unreachable';
+  shop.problems = [
+    problemOf("api", { status: "down", isNodeUnreachable: true, predicate: `is down: ${reason}` }),
+    problemOf("web", {
+      status: "degraded",
+      isNodeUnreachable: true,
+      predicate: `lacks 1 of 2 replicas: ${reason}`,
+    }),
+  ];
   scene.set(["n1"], { life: "unreachable" });
   return all;
 }

@@ -93,7 +93,7 @@ function ofOwner(finding: Finding, outlooks: readonly OutageEffect[]): Finding {
         : `each of ${someOf(like.map(({ name }) => name))} is ${shared}`,
   ).join("; ");
   if (!finding.cause?.startsWith("unreachable ")) return { ...finding, text: `${finding.text}; ${next}` };
-  const doubt = finding.text.includes("may be down") ? "it may be down; " : "";
+  const doubt = finding.mayServe ? "it may be down; " : "";
   const who = finding.topic === "workload" ? "it" : "it has a service that";
   const text = `${who} is ${[...alike.keys()].join("; or ")}`;
   return { ...finding, text: doubt + next, summary: { text, remedy: (finding.summary ?? finding).remedy } };

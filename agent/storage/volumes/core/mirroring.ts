@@ -282,23 +282,40 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
       `to change that, run "${commandLine`hypercore volume set ${lowered.name} --min-copies ${minCopies}`}"`;
 }
 
+const DAMAGED = "its file system is damaged, and mounted read-only";
+const REPAIR = "docs/guides/mirrors.md explains the repair";
 /** The warning for a volume whose file system cannot be repaired automatically. */
-export const DAMAGE_WARNING =
-  "its file system is damaged, and mounted read-only; docs/guides/mirrors.md explains the repair";
+export const DAMAGE_WARNING = `${DAMAGED}; ${REPAIR}`;
 
-/** Returns a warning for each problem of a mirrored volume that needs an operator. */
+/** A problem of a mirrored volume that needs an operator. */
+export interface MirrorFault {
+  /** Identifies the kind of problem. The webhook stores and sends it. */
+  aspect: string;
+  text: string;
+  remedy: string;
+}
+
+/** Returns one sentence for each of a volume's {@linkcode mirrorFaults}. */
 export function mirrorWarnings(register: Register): string[] {
+  return mirrorFaults(register).map(({ text, remedy }) => `${text}; ${remedy}`);
+}
+
+export function mirrorFaults(register: Register): MirrorFault[] {
   if (!hasImage(register)) return [];
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
   const remedy = growsByItself(register)
     ? "it grows when all its copies are in sync and their disks have more free space"
     : `run "${commandLine`hypercore volume set ${register.name} --size SIZE`}"`;
   return [
-    ...isDamaged ? [DAMAGE_WARNING] : [],
+    ...isDamaged ? [{ aspect: DAMAGED, text: DAMAGED, remedy: REPAIR }] : [],
     ...differingBlocks > 0
-      ? [`its copies differ in ${differingBlocks} blocks; docs/guides/mirrors.md explains the repair`]
+      ? [{
+        aspect: "its copies differ in N blocks",
+        text: `its copies differ in ${differingBlocks} blocks`,
+        remedy: REPAIR,
+      }]
       : [],
-    ...isNearlyFull ? [`it is nearly full; ${remedy}`] : [],
+    ...isNearlyFull ? [{ aspect: "it is nearly full", text: "it is nearly full", remedy }] : [],
   ];
 }
 
