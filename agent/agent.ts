@@ -12,7 +12,7 @@ import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
 import { NodeMemory } from "../runtime/memory/mod.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
-import { parseSubnet } from "../runtime/network/mod.ts";
+import { parseSubnet } from "../runtime/network/subnet.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
@@ -208,7 +208,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }),
   );
   proxy.open().catch(() => {}); // Start the proxy while the container runtime is being opened. Ignore an error here, because `await proxy.open()` below throws it again.
-  const { engine, images, networks, check: runtimeCheck, processes, watchResolvers } = stack.use(
+  const { engine, images, networks, attachments, check: runtimeCheck, processes, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
       virtualNetwork,
@@ -239,6 +239,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, diskReserve: config.diskReserve, log })),
         proxy,
         networks,
+        attachments,
         tunnel,
         sleepGates: networks.sleepGates,
         ballast,

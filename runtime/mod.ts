@@ -40,6 +40,8 @@ import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import type { LogLimits } from "./contract/logs.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
+import type { Attachments } from "./network/attachments.ts";
+import type { HostNetwork } from "./network/host_network.ts";
 import { Shares } from "./volumes/shares.ts";
 import { DockerSockets } from "./volumes/docker_sockets.ts";
 import { RamFiles } from "./volumes/ram_files.ts";
@@ -50,7 +52,7 @@ import { ContainerIo } from "./io/mod.ts";
 import { requireLogWriter } from "./io/output/log_writer.ts";
 import { allDone } from "./lib/async.ts";
 import type { Log } from "./lib/log.ts";
-import { ContainerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
+import { containerNetworks, type ContainerNetworksOptions } from "./network/mod.ts";
 import { requireMemoryCgroup } from "./oci/cgroup.ts";
 import { LayerFiles } from "./oci/layer_files.ts";
 import { HostSpecBuilder } from "./oci/mod.ts";
@@ -131,7 +133,8 @@ export interface OpenImagesOptions {
 export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDisposable {
   readonly engine: ContainerEngine;
   readonly images: I;
-  readonly networks: ContainerNetworks;
+  readonly networks: HostNetwork;
+  readonly attachments: Attachments;
   readonly io: ContainerIo;
   readonly containerd: ContainerdInfo;
   /** Health check that tests whether containers can be started. The caller must start the check. */
@@ -169,7 +172,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   );
   const layerFiles = new LayerFiles();
   const mountCalls = new MountCalls();
-  const networks = new ContainerNetworks({
+  const { host: networks, attachments } = containerNetworks({
     dataDir,
     subnet: options.subnet,
     furtherSubnets: options.furtherSubnets,
@@ -192,7 +195,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     await userNamespaces.enable(containerd.snapshotsDir, { log, signal });
   }
   stack.use(networks.watch());
-  stack.use(networks.prepare({ hasUserNamespace: userNamespaces.obstacle === undefined }));
+  stack.use(attachments.prepare({ hasUserNamespace: userNamespaces.obstacle === undefined }));
   const ownDisks = new OwnDisks(stateDir, {
     reserve: options.diskReserve ?? 0,
     reclaim: images.reclaim,
@@ -250,7 +253,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       async checkMachine(signal) {
         await requireMemoryCgroup(await Deno.readTextFile("/proc/self/mountinfo"));
         requireLogWriter();
-        await networks.checkPlugin(signal);
+        await attachments.checkPlugin(signal);
       },
       probe: (...run) => probe.run(...run),
       log,
@@ -268,7 +271,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       client,
       snapshotter,
       images,
-      network: networks,
+      network: attachments,
       runtimes,
       vms: new VirtualMachines({
         stateDir,
@@ -302,6 +305,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     engine,
     images,
     networks,
+    attachments,
     io,
     containerd,
     check,

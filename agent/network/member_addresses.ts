@@ -4,8 +4,8 @@ import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { networkOf } from "../../runtime/network/egress/cluster_networks.ts";
+import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import { IPV6_NETWORK } from "../../runtime/network/ipv6/addresses.ts";
-import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { isPrivateAddress } from "../../runtime/access/private_address.ts";
 import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
 import type { StoredRecord } from "../cluster/records/core/record.ts";
@@ -27,7 +27,7 @@ export interface MemberAddressesOptions {
   nodeId: string;
   /** Returns this node's IP addresses. Interface addresses include the prefix length. */
   addresses: () => readonly string[];
-  networks: Pick<ContainerNetworks, "setClusterNetworks">;
+  networks: Pick<HostNetwork, "setClusterNetworks">;
   proxy: Pick<Proxy, "setClusterAddresses">;
   subnets: Pick<Subnets, "pool" | "allOf" | "listen">;
   records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;

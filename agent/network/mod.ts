@@ -7,7 +7,7 @@
 
 import { Mutex } from "async-mutex";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/core/routing/route_set.ts";
@@ -37,7 +37,7 @@ const HOLD_MS = 2_000;
 
 export interface HostPortsOptions {
   proxy: Proxy;
-  networks: Pick<ContainerNetworks, "ports">;
+  networks: Pick<HostNetwork, "ports">;
   later: Pick<PublishedPortsOptions, "isAddressOf" | "nodeSubnets"> & {
     /**
      * Returns the port for requests from the proxies of other nodes, or undefined until that port is open.
@@ -71,7 +71,7 @@ export interface NetworkOptions {
   proxy: Proxy;
   networks:
     & NodeTunnelOptions["networks"]
-    & Pick<ContainerNetworks, "gateway" | "readFirewall" | "resetClients" | "setClusterNetworks">;
+    & Pick<HostNetwork, "gateway" | "readFirewall" | "resetClients" | "setClusterNetworks">;
   /** The tunnel to the other nodes. Absent if the nodes share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;

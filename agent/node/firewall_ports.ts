@@ -2,7 +2,7 @@ import type { Allowlist } from "../../runtime/access/allowlist.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { everyTick } from "../../runtime/lib/ticks.ts";
-import type { Network } from "../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { TAG } from "../cluster/core/tags.ts";
 import { type AgentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
@@ -18,7 +18,7 @@ const FIRST_UNPRIVILEGED_PORT = 1_024;
 const ALLOWLIST_POLL_MS = 2_000;
 
 export interface FirewallPortsOptions {
-  networks: Pick<Network, "setHostAccess">;
+  networks: Pick<HostNetwork, "setHostAccess">;
   agentPorts: readonly AgentPorts[];
   log: Log;
 }

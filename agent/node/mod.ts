@@ -14,7 +14,8 @@ import { untilAborted } from "../../runtime/lib/async.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
-import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import type { Attachments } from "../../runtime/network/attachments.ts";
+import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAccess, openApi, openAudit, servePeers } from "../api/mod.ts";
 import { openDesiredState } from "../apps/desired_state.ts";
@@ -67,9 +68,7 @@ export interface NodeOptions {
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<
-    ContainerNetworks,
-    | "attachProbe"
-    | "claimSubnet"
+    HostNetwork,
     | "gateway"
     | "guardConnections"
     | "hasIpv6"
@@ -82,12 +81,13 @@ export interface NodeOptions {
     | "setPrivateNetworks"
     | "virtualNetwork"
   >;
+  attachments: Pick<Attachments, "attachProbe" | "claimSubnet">;
   /**
    * Tunnel for container traffic between nodes. Absent if the nodes share one network, for example when they
    * run in one process.
    */
   tunnel?: Tunnel;
-  sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
+  sleepGates: Pick<HostNetwork["sleepGates"], "open" | "start">;
   /** Reserved disk space that is released when the disk is full. */
   ballast: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
   identity: RotatableIdentity;
@@ -167,7 +167,7 @@ export async function startNode(
   };
   const audit = await openAudit(node);
   const later = new LaterSubsystems(node);
-  networks.claimSubnet = later.claimSubnet;
+  machine.attachments.claimSubnet = later.claimSubnet;
   const makeSpace = () => ballast.makeSpace("routine");
 
   // 1. Open the subsystems that work without the cluster. Workloads can then run before the node has joined,

@@ -55,7 +55,9 @@ import { Settings } from "./settings/mod.ts";
 import { NameOwners } from "../trust/usage/owners.ts";
 
 export interface OperationsOptions
-  extends Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">, Pick<OwnNetworkOptions, "networks"> {
+  extends
+    Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">,
+    Pick<OwnNetworkOptions, "networks" | "attachments"> {
   ports: PublishedPorts;
   keys: Pick<NodeKeys, "enrolment">;
   engine: ContainerEngine;
@@ -159,10 +161,21 @@ export function openOperations(
     stop,
     log,
   }));
-  const { networks, network: { discovery: nameServer }, ports } = options;
+  const { networks, attachments, network: { discovery: nameServer }, ports } = options;
   const { membership } = cluster;
   const { survey, prober } = stack.add(
-    openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
+    openConnectivity({
+      config,
+      nodeId,
+      network,
+      membership,
+      subnets,
+      networks,
+      attachments,
+      nameServer,
+      ports,
+      log,
+    }),
   );
   const { copyFiles } = options.storage;
   const check = stack.add(openCheck({

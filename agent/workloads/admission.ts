@@ -1,8 +1,8 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { NetworkRules } from "../../runtime/contract/network_rules.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
-import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";

@@ -5,9 +5,9 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { DiskWatchOptions } from "./disk_watch.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
-import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { impairmentOf } from "../cluster/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
@@ -158,8 +158,8 @@ export async function openWorkloads(
 
 export interface AdoptOptions {
   manager: WorkloadManager;
-  networks: Pick<ContainerNetworks, "guardConnections">;
-  sleepGates: Pick<ContainerNetworks["sleepGates"], "start">;
+  networks: Pick<HostNetwork, "guardConnections">;
+  sleepGates: Pick<HostNetwork["sleepGates"], "start">;
   later: Pick<DiskWatchOptions, "started" | "reclaimIfLow">;
   signal: AbortSignal;
 }

@@ -5,6 +5,7 @@ import type { RuntimeCatalog } from "../catalog/mod.ts";
 import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
+import type { Network } from "../network/contract.ts";
 import type { Shares } from "../volumes/shares.ts";
 import type { DockerSockets } from "../volumes/docker_sockets.ts";
 import type { RamFiles } from "../volumes/ram_files.ts";
@@ -12,7 +13,6 @@ import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
 import { sleep } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
-import type { Network } from "../network/mod.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
@@ -37,7 +37,7 @@ export interface EngineContext {
   images: Images;
   network: Pick<
     Network,
-    "ensureHost" | "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
+    "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
   >;
   specs: Pick<
     HostSpecBuilder,

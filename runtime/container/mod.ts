@@ -6,6 +6,7 @@
 
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { taskEvents } from "../containerd/events.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import type { ReplacedMount } from "../contract/replaced_mounts.ts";
 import type { RuntimeSelection } from "../contract/runtimes.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "../kernel/disk_level.ts";
@@ -37,7 +38,6 @@ import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { TRIAL_ID } from "../network/contract.ts";
-import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../userns/oci_spec.ts";
 import { MemoryCgroup } from "../memory/cgroup.ts";
 import { NodeMemory } from "../memory/mod.ts";

@@ -1,7 +1,7 @@
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
-import type { ContainerNetwork, NetworkAttachOptions } from "../network/mod.ts";
+import type { ContainerNetwork, NetworkAttachOptions } from "../network/contract.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { decodeRecord } from "./record.ts";
 import { isFilteredRange } from "../userns/id_ranges.ts";

@@ -8,11 +8,11 @@ import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_p
 import type { AllowedPath } from "../access/allowlist.ts";
 import { DEFAULT_RUNTIME, type ResolvedRuntime } from "../catalog/mod.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import type { VmInfo } from "../contract/runtimes.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { NetworkRules } from "../network/mod.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 

@@ -6,7 +6,7 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { RamFile } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { ContainerNetwork } from "../network/mod.ts";
+import type { ContainerNetwork } from "../network/contract.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import { checkUserIds, inUserNamespace } from "../userns/oci_spec.ts";
 import { planDirectoryMounts, planLayerMounts } from "../userns/id_mapped_mounts.ts";

@@ -9,13 +9,13 @@ import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerEngine, ContainerSpec } from "../engine.ts";
+import { containerNetworks } from "../network/mod.ts";
 import { Shares } from "../volumes/shares.ts";
 import { DockerSockets } from "../volumes/docker_sockets.ts";
 import { RamFiles } from "../volumes/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type Log, silentLog } from "../lib/log.ts";
-import { ContainerNetworks } from "../network/mod.ts";
 import { CONTAINER_CAPABILITIES } from "../oci/capabilities.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { defaultSeccomp } from "../oci/seccomp.ts";
@@ -136,7 +136,7 @@ export class EngineBench implements AsyncDisposable {
     await this.io.start();
     const agent = this.#agent = Symbol("agent");
     const mountCalls = new MountCalls();
-    const network = new ContainerNetworks({
+    const networks = containerNetworks({
       dataDir: scratch,
       subnet: "192.168.127.0/24",
       cniPath: ["/usr/lib/cni"],
@@ -146,7 +146,7 @@ export class EngineBench implements AsyncDisposable {
       run: (request) => agent === this.#agent ? this.host.runCommand(request) : new Promise(() => {}),
       writeSysctl: this.host.writeSysctl,
     });
-    await network.ensureHost();
+    await networks.host.ensureHost();
     const userNamespaces = new UserNamespaces(scratch, mountCalls);
     if (this.hasUserNamespaces) {
       await userNamespaces.enable(`${this.containerd.dir}/root`, { log: this.#log });
@@ -164,7 +164,7 @@ export class EngineBench implements AsyncDisposable {
       timeSlices: new TimeSlices(),
       client: this.client,
       images: this.#images,
-      network,
+      network: networks.attachments,
       specs: this.#specs,
       mounts: new ContainerMounts(this.volumes, { layerFiles: this.#layerFiles, folders }),
       folders,

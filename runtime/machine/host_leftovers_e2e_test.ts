@@ -37,10 +37,10 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   const before = await network();
 
   const furtherSubnets = ["10.48.2.0/24"], networks = site.networks({ furtherSubnets });
-  await networks.ensureHost();
-  const guest = await networks.attach(site.id("a"));
-  await networks.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
-  await networks.setPeerSubnets(["10.48.1.0/24"]);
+  await networks.host.ensureHost();
+  const guest = await networks.attachments.attach(site.id("a"));
+  await networks.host.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
+  await networks.host.setPeerSubnets(["10.48.1.0/24"]);
   await new SleepRules({ subnet: { ...parseSubnet(SUBNET), further: furtherSubnets }, run: host.runCommand })
     .ensureQueueRules();
   await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file

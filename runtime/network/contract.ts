@@ -1,5 +1,4 @@
 import type { NetworkRules } from "../contract/network_rules.ts";
-import type { HostAccess } from "./ruleset.ts";
 
 /**
  * Id of the test container with which a node checks that it can run containers. No workload can have this id.
@@ -64,17 +63,6 @@ export interface NetworkGarbage {
 
 /** The networks of a node's containers, as used by the engine. Every method throws `RuntimeError`. */
 export interface Network {
-  /**
-   * Enables IP forwarding and installs the firewall rules for the existing containers. Call it at start and periodically; it
-   * changes only what is missing. Returns whether firewall rules were missing.
-   */
-  ensureHost(signal?: AbortSignal): Promise<boolean>;
-  /**
-   * Sets the host ports that are open to containers, and the ports that containers cannot reach on any
-   * machine. Absent fields keep their values, which initially are the values of the previous agent. If the
-   * nft table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports.
-   */
-  setHostAccess(access: Partial<HostAccess>): Promise<void>;
   /**
    * Creates the container's network, and rolls it back on failure. If the network already exists, replaces
    * its rules and returns it.

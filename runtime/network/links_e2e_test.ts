@@ -5,14 +5,14 @@ import { assertReaches, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
 /** Watches the networks of a site from a process in its host's network namespace, whose events only such a process receives. */
 function watchInside(site: Site): AsyncDisposable {
   const module = (path: string) => JSON.stringify(new URL(path, import.meta.url));
-  const script = `import { ContainerNetworks } from ${module("./mod.ts")};
+  const script = `import { containerNetworks } from ${module("./mod.ts")};
     import { MountCalls } from ${module("../userns/mount_calls.ts")};
     import { silentLog } from ${module("../lib/log.ts")};
-    const networks = new ContainerNetworks({
+    const networks = containerNetworks({
       dataDir: "${site.dir}", subnet: "${SUBNET}", cniPath: [], mounts: new MountCalls(), log: silentLog,
     });
-    await networks.ensureHost();
-    networks.watch();`;
+    await networks.host.ensureHost();
+    networks.host.watch();`;
   const child = site.host.spawn(Deno.execPath(), ["eval", script]);
   return {
     async [Symbol.asyncDispose]() {
@@ -27,8 +27,8 @@ Deno.test("links that another program changes are restored", async (t) => {
   const networks = site.networks();
   // As beside a VPN, so that the agent has routing rules too.
   await site.host.run("ip", "rule", "add", "priority", "5270", "table", "52");
-  await networks.ensureHost();
-  const container = await networks.attach(site.id("a"));
+  await networks.host.ensureHost();
+  const container = await networks.attachments.attach(site.id("a"));
   await using _outside = await serve(site.outside.netnsPath);
   const sh = async (script: string) => (await site.host.run("sh", "-c", script)).stdout;
   const name = /dev (\S+)/.exec(await sh(`ip route get ${container.address}`))![1];

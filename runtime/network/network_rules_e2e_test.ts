@@ -10,7 +10,7 @@ async function openSite() {
   stack.use(await serve(site.outside.netnsPath, 8080));
   stack.use(await serve(site.outside.netnsPath, 9090));
   const networks = site.networks();
-  await networks.ensureHost();
+  await networks.host.ensureHost();
   const owned = stack.move();
   return { site, networks, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }
@@ -31,31 +31,31 @@ const ONLY_8080: NetworkRules = {
 Deno.test("egress rules restrict a container and no others", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const free = await networks.attach(site.id("free"));
-  const limited = await networks.attach(site.id("limited"), { rules: ONLY_8080 });
-  const closed = await networks.attach(site.id("closed"), { rules: { egress: [] } });
-  const elsewhere = await networks.attach(site.id("else"), {
+  const free = await networks.attachments.attach(site.id("free"));
+  const limited = await networks.attachments.attach(site.id("limited"), { rules: ONLY_8080 });
+  const closed = await networks.attachments.attach(site.id("closed"), { rules: { egress: [] } });
+  const elsewhere = await networks.attachments.attach(site.id("else"), {
     rules: { egress: [{ cidr: "10.92.0.0/16", protocol: "any" }, { cidr: "0.0.0.0/0", protocol: "udp" }] },
   });
   await reaches(free, [8080, 9090]);
   await reaches(limited, [8080]);
   await reaches(closed, []);
   await reaches(elsewhere, []);
-  await networks.check(site.id("limited"));
-  assert.equal(await networks.ensureHost(), false, "the table is as it should be");
+  await networks.attachments.check(site.id("limited"));
+  assert.equal(await networks.host.ensureHost(), false, "the table is as it should be");
 });
 
 Deno.test("a container without egress still responds on its allowed ports", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const container = await networks.attach(site.id("a"), {
+  const container = await networks.attachments.attach(site.id("a"), {
     rules: { egress: [], ingressPorts: [{ from: 8080, to: 8081 }] },
   });
   await using _open = await serve(container.netnsPath, 8080);
   await using _shut = await serve(container.netnsPath, 9090);
   await assertReaches(site.host.netnsPath, { host: container.address });
   await assertCutOff(site.host.netnsPath, { host: container.address, port: 9090 });
-  const shut = await networks.attach(site.id("b"), { rules: { ingressPorts: [] } });
+  const shut = await networks.attachments.attach(site.id("b"), { rules: { ingressPorts: [] } });
   await using _none = await serve(shut.netnsPath, 8080);
   await assertCutOff(site.host.netnsPath, { host: shut.address });
   await reaches(shut, [8080, 9090]);
@@ -65,13 +65,15 @@ Deno.test("rules are removed with their container and do not affect later ones",
   await using opened = await openSite();
   const { site, networks } = opened;
   const chains = async () => (await site.host.run("nft", "list", "ruleset")).stdout.match(/gress_\d+/g) ?? [];
-  const limited = await networks.attach(site.id("a"), { rules: { ...ONLY_8080, ingressPorts: [] } });
+  const limited = await networks.attachments.attach(site.id("a"), {
+    rules: { ...ONLY_8080, ingressPorts: [] },
+  });
   assert.notDeepEqual(await chains(), []);
-  await networks.detach(site.id("a"));
+  await networks.attachments.detach(site.id("a"));
   assert.deepEqual(await chains(), []);
   // host-local assigns addresses in ascending order; without this file it starts with the first one again.
   await Deno.remove(`${site.dir}/network/ipam/hypercore/last_reserved_ip.0`);
-  const next = await site.networks().attach(site.id("b"));
+  const next = await site.networks().attachments.attach(site.id("b"));
   assert.equal(next.address, limited.address);
   await reaches(next, [8080, 9090]);
 });
@@ -80,32 +82,32 @@ Deno.test("rules are restored after an agent restart and a firewall flush", asyn
   await using opened = await openSite();
   const { site, networks } = opened;
   const id = site.id("a");
-  const container = await networks.attach(id, { rules: ONLY_8080 });
+  const container = await networks.attachments.attach(id, { rules: ONLY_8080 });
   const restarted = site.networks();
-  assert.equal(await restarted.ensureHost(), true);
+  assert.equal(await restarted.host.ensureHost(), true);
   await reaches(container, [8080]);
-  assert.equal(await restarted.ensureHost(), false);
+  assert.equal(await restarted.host.ensureHost(), false);
   await site.host.run("nft", "flush", "ruleset");
   await reaches(container, [], "without the table there is no masquerading either");
-  assert.equal(await restarted.ensureHost(), true);
+  assert.equal(await restarted.host.ensureHost(), true);
   await reaches(container, [8080]);
   await site.host.run("nft", "flush", "ruleset");
-  await restarted.attach(site.id("b"));
+  await restarted.attachments.attach(site.id("b"));
   await reaches(container, [8080], "put back by the next attach");
 });
 
 Deno.test("changes to a container's chain are detected and reverted", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const container = await networks.attach(site.id("a"), { rules: ONLY_8080 });
+  const container = await networks.attachments.attach(site.id("a"), { rules: ONLY_8080 });
   const chain = ["inet", "hypercore_192_168_127_0_24", `egress_${container.address.replaceAll(".", "_")}`];
   await site.host.run("nft", "insert", "rule", ...chain, "accept");
   await reaches(container, [8080, 9090]);
-  await assert.rejects(networks.check(site.id("a")), /isolation rules are not in place/);
-  assert.equal(await networks.ensureHost(), true);
+  await assert.rejects(networks.attachments.check(site.id("a")), /isolation rules are not in place/);
+  assert.equal(await networks.host.ensureHost(), true);
   await reaches(container, [8080]);
   await site.host.run("nft", "flush", "map", chain[0], chain[1], "egress");
-  assert.equal(await networks.ensureHost(), true);
+  assert.equal(await networks.host.ensureHost(), true);
   await reaches(container, [8080]);
 });
 
@@ -113,24 +115,24 @@ Deno.test("a running container's rules can be changed", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
   const id = site.id("a");
-  const container = await networks.attach(id);
-  await networks.setRules(id, ONLY_8080);
+  const container = await networks.attachments.attach(id);
+  await networks.attachments.setRules(id, ONLY_8080);
   await reaches(container, [8080]);
-  assert.equal(await networks.ensureHost(), false);
-  await networks.setRules(id, { egress: [] });
+  assert.equal(await networks.host.ensureHost(), false);
+  await networks.attachments.setRules(id, { egress: [] });
   await reaches(container, []);
-  assert.deepEqual(await networks.attach(id, { rules: ONLY_8080 }), container);
+  assert.deepEqual(await networks.attachments.attach(id, { rules: ONLY_8080 }), container);
   await reaches(container, [8080]);
-  await networks.setRules(id, undefined);
+  await networks.attachments.setRules(id, undefined);
   await reaches(container, [8080, 9090]);
-  assert.equal(await networks.ensureHost(), false);
-  await assert.rejects(networks.setRules(site.id("none"), undefined), /has no network/);
+  assert.equal(await networks.host.ensureHost(), false);
+  await assert.rejects(networks.attachments.setRules(site.id("none"), undefined), /has no network/);
 });
 
 Deno.test("restored rules apply to connections opened without them", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
-  const container = await networks.attach(site.id("a"));
+  const container = await networks.attachments.attach(site.id("a"));
   await using _host = await serve(site.host.netnsPath);
   await site.outside.run(
     "nft",
@@ -153,7 +155,7 @@ Deno.test("restored rules apply to connections opened without them", async () =>
   });
   const output = child.stdout.pipeThrough(new TextDecoderStream()).getReader();
   assert.equal((await output.read()).value, "open\n");
-  assert.equal(await networks.ensureHost(), true);
+  assert.equal(await networks.host.ensureHost(), true);
   const input = child.stdin.getWriter();
   await input.write(new TextEncoder().encode("\n"));
   assert.equal((await output.read()).value, "end\n", "the host does not answer any more");

@@ -113,7 +113,7 @@ Deno.test("the kernel forwards published ports", async (t) => {
       iptables -P FORWARD DROP`,
     );
   }
-  await Promise.all([networks.ensureHost(), farNetworks.ensureHost()]);
+  await Promise.all([networks.host.ensureHost(), farNetworks.host.ensureHost()]);
   const [a, b, c] = await Promise.all(["a", "b", "c"].map(async (name) => {
     const container = await (name === "c" ? farNetworks : networks).attach(site.id(name));
     assert.equal(await python(stack, container.netnsPath, SERVER, name).read(), "up");
@@ -127,7 +127,7 @@ Deno.test("the kernel forwards published ports", async (t) => {
   const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks) =>
     ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
   const exposeTo = (nodeSubnets: string[], guarded: GuardedPort[] = []) =>
-    farNetworks.ports.set({
+    farNetworks.host.ports.set({
       forwarded: [],
       exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
       nodeSubnets,
@@ -174,9 +174,9 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     );
     assert.equal(await outside(8080, { seconds }), "");
     await host.run("nft", "delete table inet own");
-    await networks.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
+    await networks.attachments.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
     for (const ask of [outside, program]) assert.equal(await ask(8080, { seconds }), "");
-    await networks.setRules(site.id("a"), undefined);
+    await networks.attachments.setRules(site.id("a"), undefined);
   });
 
   await t.step("a range is one rule, and replicas take turns", async () => {
@@ -251,7 +251,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     for (const bytes of [1, 1_380, 60_000]) {
       assert.equal(await visitor(8080, { host: node, protocol, bytes }), hidden);
     }
-    assert.equal(await farNetworks.ensureHost(), false);
+    assert.equal(await farNetworks.host.ensureHost(), false);
 
     const script = new URL("../../agent/proxy/relay/test_relayed_ports.ts", import.meta.url).pathname;
     const args = ["run", "-A", "--no-check", script, a.address, c.address];
@@ -269,14 +269,14 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     const closed = protocols.flatMap((protocol) =>
       [8080, 7000].map((hostPort) => ({ protocol, hostPort, count: 1, except: [], isIpv6Only: false }))
     );
-    await networks.ports.set({ forwarded, exposed: [], closed });
+    await networks.host.ports.set({ forwarded, exposed: [], closed });
     for (const { protocol, hostPort } of closed) {
       assert.equal(await visitor(hostPort, { host: node, protocol, seconds }), "", "a closed port");
       assert.match((await outside(hostPort, { protocol }))!, /^[ac]:80/);
       assert.match((await program(hostPort, { host: node, protocol }))!, /^[ac]:80/);
     }
-    assert.equal(await networks.ensureHost(), false);
-    await networks.ports.set({ forwarded, exposed: [] });
+    assert.equal(await networks.host.ensureHost(), false);
+    await networks.host.ports.set({ forwarded, exposed: [] });
     await exposeTo(["192.168.127.0/24"], [{
       ...usual,
       protocol,
@@ -311,7 +311,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
       "nft",
       "table ip vpn { chain marks { type filter hook prerouting priority mangle; meta l4proto udp meta mark set ct mark; }; }",
     );
-    await networks.setPeerSubnets(["10.48.1.0/24"]);
+    await networks.host.setPeerSubnets(["10.48.1.0/24"]);
     const ask = client(clients, provider.netnsPath);
     for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${SNAT_ADDRESS}`]] as const) {
       await publish({ targets: [address] });
@@ -322,7 +322,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
       assert.equal(await outside(8080), answer.replace(remote, OUTSIDE).replace(SNAT_ADDRESS, GATEWAY));
     }
     await sh(host, "ip rule delete table 100; nft delete table ip vpn");
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     assert.doesNotMatch((await sh(host, "ip rule; nft list tables")).stdout, /fwmark|uplinks/);
   });
 
@@ -330,13 +330,13 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     await publish();
     assert.doesNotMatch((await sh(host, "nft list ruleset")).stdout, /before_raw/);
     await sh(host, `ip rule add ${WG_QUICK_RULE}`);
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     await guardAddress(host, NODE, "hc-*");
     for (const protocol of protocols) assert.equal(await outside(8080, { protocol }), `a:80 ${OUTSIDE}`);
     await guardAddress(host, NODE, (await sh(host, `ip route get ${OUTSIDE}`)).stdout.match(/dev (\S+)/)![1]);
     assert.equal(await outside(8080, { seconds }), "");
     await sh(host, `nft delete table inet guard; ip rule delete ${WG_QUICK_RULE}`);
-    await networks.ensureHost();
+    await networks.host.ensureHost();
   });
 
   await t.step("the routing table of a VPN captures no packets of workloads", async () => {
@@ -353,7 +353,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     for (const [name, rules] of Object.entries(vpns)) {
       await sh(host, rules);
       // The first two also work without an agent.
-      if (name.includes("priority")) await networks.ensureHost();
+      if (name.includes("priority")) await networks.host.ensureHost();
       await publish();
       assert.equal(await outside(8080), `a:80 ${OUTSIDE}`, name);
       await publish({ targets: [c.address] });
@@ -364,15 +364,15 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
 
   await t.step("the next agent keeps ports and connections, and restores what is missing", async () => {
     const next = site.networks();
-    await next.ensureHost();
+    await next.host.ensureHost();
     assert.equal(await outside(8080), `c:80 ${GATEWAY}`);
     await host.run("ip", "link", "delete", portLoopNames(next).entry);
     await publish({}, next);
-    assert.equal(await next.ensureHost(), false);
+    assert.equal(await next.host.ensureHost(), false);
     await host.run("nft", "delete table ip hypercore_192_168_127_0_24_ports");
-    assert.equal(await next.ensureHost(), true);
+    assert.equal(await next.host.ensureHost(), true);
     assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
-    await next.ports.set({ forwarded: [], exposed: [] });
+    await next.host.ports.set({ forwarded: [], exposed: [] });
     assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports|_fragments/);
     assert.equal(await outside(8080, { session: "far" }), `c:80 ${GATEWAY}`);
   });
@@ -388,7 +388,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
   await t.step("the sockets of other programs are found", async () => {
     await python(stack, host.netnsPath, SERVER, "host").read();
     assert.deepEqual(
-      await networks.ports.foreignSockets((each) => each.port === 81 && each.protocol === protocol),
+      await networks.host.ports.foreignSockets((each) => each.port === 81 && each.protocol === protocol),
       [
         { protocol, address: undefined, port: 81, program: "python3" },
       ],
@@ -402,9 +402,9 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
   const { host } = site, networks = site.networks();
   await site.addIpv6();
   await sh(host, "ip6tables -P FORWARD DROP");
-  await networks.ensureHost();
+  await networks.host.ensureHost();
   const [a, b, old, late] = await Promise.all(
-    ["a", "b", "old", "late"].map((name) => networks.attach(site.id(name))),
+    ["a", "b", "old", "late"].map((name) => networks.attachments.attach(site.id(name))),
   );
   // The node's own server stands for the agent's relay.
   const servers = [[a, "a", "6"], [b, "b", "6"], [old, "old"], [host, "relay", "6"]] as const;
@@ -418,7 +418,7 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
   const protocol = "udp", seconds = BRIEF_S, relayed = `relay:81 ${OUTSIDE_IPV6}`;
   const usual = { hostPort: 81, containerPort: 80, count: 1, except: [], targets: [a.address] };
   const publish = (fields: Partial<Ipv6Port> = {}) =>
-    networks.ports.set({
+    networks.host.ports.set({
       forwarded: [],
       forwardedIpv6: (["tcp", "udp"] as const).map((protocol) => ({ ...usual, protocol, ...fields })),
       exposed: [],
@@ -432,25 +432,25 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     assert.equal(await program(), `a:80 ${NODE_IPV6}`);
     assert.equal(await program({ host: "::1" }), "relay:81 ::1");
     assert.match((await container())!, /^relay:81/);
-    assert.equal(await networks.ensureHost(), false);
+    assert.equal(await networks.host.ensureHost(), false);
   });
 
   await t.step("a closed port admits no public client, whether forwarded or relayed", async () => {
     const ports = (["tcp", "udp"] as const).map((protocol) => ({ ...usual, protocol, isIpv6Only: true }));
     for (const forwardedIpv6 of [ports, []]) {
-      await networks.ports.set({ forwarded: [], forwardedIpv6, exposed: [], closed: ports });
+      await networks.host.ports.set({ forwarded: [], forwardedIpv6, exposed: [], closed: ports });
       assert.deepEqual([await outside({ seconds }), await outside({ protocol, seconds })], ["", ""]);
       assert.match((await program())!, /^(a:80|relay:81)/);
     }
-    assert.equal(await networks.ensureHost(), false);
+    assert.equal(await networks.host.ensureHost(), false);
   });
 
   await t.step("the clients of other servers reach the node's own socket", async () => {
     await publish({ targets: [old.address] });
     assert.deepEqual([await outside(), await outside({ protocol })], [relayed, relayed]);
-    assert.deepEqual(networks.ports.ipv4OnlyPorts().map(({ hostPort }) => hostPort), [81, 81]);
+    assert.deepEqual(networks.host.ports.ipv4OnlyPorts().map(({ hostPort }) => hostPort), [81, 81]);
     await publish({ targets: [old.address, a.address] });
-    assert.deepEqual(networks.ports.ipv4OnlyPorts(), []);
+    assert.deepEqual(networks.host.ports.ipv4OnlyPorts(), []);
     for (const _ of [1, 2]) assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
   });
 
@@ -459,7 +459,7 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     assert.equal(await outside({ protocol, session: "flow" }), relayed);
     await python(stack, late.netnsPath, SERVER, "late", "6").read();
     await until("it is found", async () => {
-      await networks.ports.followListeners();
+      await networks.host.ports.followListeners();
       return await outside({ session: "flow" }) === `late:80 ${OUTSIDE_IPV6}`;
     });
   });
@@ -491,18 +491,18 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     await sh(host, "ip6tables -A INPUT -p tcp --dport 81 -j DROP");
     assert.equal(await outside({ seconds }), "");
     await sh(host, "ip6tables -D INPUT -p tcp --dport 81 -j DROP");
-    await networks.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
+    await networks.attachments.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
     for (const ask of [outside, program]) assert.equal(await ask({ seconds }), "");
-    await networks.setRules(site.id("a"), undefined);
+    await networks.attachments.setRules(site.id("a"), undefined);
   });
 
   await t.step("wg-quick's guard of its address lets the first packets pass", async () => {
     await sh(host, `ip -6 rule add ${WG_QUICK_RULE}`);
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     await guardAddress(host, NODE_IPV6, "hc-*");
     for (const protocol of ["tcp", "udp"]) assert.equal(await outside({ protocol }), `a:80 ${OUTSIDE_IPV6}`);
     await sh(host, `nft delete table inet guard; ip -6 rule delete ${WG_QUICK_RULE}`);
-    await networks.ensureHost();
+    await networks.host.ensureHost();
   });
 
   await t.step("firewalld's filter by the reverse path lets the first packets pass", async () => {
@@ -527,7 +527,7 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
       ip -6 rule add priority 5270 table 52`,
       );
       assert.equal(await outside({ seconds }), "");
-      await networks.ensureHost();
+      await networks.host.ensureHost();
       assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
       await sh(host, "ip -6 rule delete priority 5270");
     },
@@ -545,7 +545,7 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
       "",
       `a:81 ${OUTSIDE_IPV6}`,
     ]);
-    await networks.ports.set({ forwarded: [], exposed: [] });
+    await networks.host.ports.set({ forwarded: [], exposed: [] });
     assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports/);
   });
 });

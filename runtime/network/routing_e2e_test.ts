@@ -23,18 +23,18 @@ Deno.test("a node routes for its containers, and for others only as it would wit
   const boot = async (script = "") => {
     await sh(`sysctl -qw net.ipv4.ip_forward=1 net.ipv4.ip_forward=0; ${script}`);
     const networks = site.networks();
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     return networks;
   };
   let networks = await boot();
-  const container = await networks.attach(site.id("a"));
+  const container = await networks.attachments.attach(site.id("a"));
 
   await t.step("a router stays one, and so does a machine that becomes one", async () => {
     networks = await boot("sysctl -qw net.ipv4.ip_forward=1");
     await assertReaches(stranger.netnsPath, { host: PRIVATE });
     networks = await boot();
     await sh("sysctl -qw net.ipv4.ip_forward=1");
-    assert.equal(await networks.ensureHost(), false, "nothing was damaged");
+    assert.equal(await networks.host.ensureHost(), false, "nothing was damaged");
     await assertReaches(stranger.netnsPath, { host: PRIVATE });
   });
 
@@ -42,13 +42,13 @@ Deno.test("a node routes for its containers, and for others only as it would wit
     await boot();
     await sh("nft flush ruleset");
     networks = site.networks();
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     for (const to of [PRIVATE, OUTSIDE]) await assertReaches(container.netnsPath, { host: to });
     await Promise.all([
       assertCutOff(stranger.netnsPath, { host: PRIVATE }),
       assertCutOff(lan.netnsPath, { host: OUTSIDE }),
     ]);
-    assert.equal(await networks.ensureHost(), false);
+    assert.equal(await networks.host.ensureHost(), false);
   });
 
   await t.step("a stranger with a container's address is not masqueraded into the LAN", async () => {
@@ -83,7 +83,7 @@ Deno.test("a node routes for its containers, and for others only as it would wit
 
   await t.step("an interface that forwarded before keeps doing so", async () => {
     await boot(`sysctl -qw net/ipv4/conf/${toLan}/forwarding=1`);
-    await site.networks().ensureHost();
+    await site.networks().host.ensureHost();
     await assertReaches(lan.netnsPath, { host: OUTSIDE });
     await assertCutOff(stranger.netnsPath, { host: PRIVATE });
   });

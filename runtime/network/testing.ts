@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
 import { silentLog } from "../lib/log.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
-import { ContainerNetworks, type ContainerNetworksOptions } from "./mod.ts";
+import { type ContainerNetworks, containerNetworks, type ContainerNetworksOptions } from "./mod.ts";
 
 const CNI_PATH = ["/usr/lib/cni"];
 /** Subnet of the test containers. */
@@ -67,7 +67,7 @@ export class Site implements AsyncDisposable {
       Pick<ContainerNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "furtherSubnets" | "log">
     > = {},
   ): ContainerNetworks {
-    return new ContainerNetworks({
+    return containerNetworks({
       dataDir: this.dir,
       subnet: SUBNET,
       cniPath: CNI_PATH,

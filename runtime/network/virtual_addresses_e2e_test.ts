@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
+import type { ContainerNetwork } from "./contract.ts";
 import { TUNNEL_INTERFACE } from "./interface_names.ts";
-import type { ContainerNetwork } from "./mod.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 import { assertCutOff, assertReaches, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
 import type { PrivateNetworkRules } from "./virtual_addresses.ts";
@@ -74,8 +74,9 @@ function inside(site: Site, { netnsPath }: ContainerNetwork, script: string) {
 Deno.test("only members of a private network reach each other at virtual addresses", async () => {
   await using site = await Site.create();
   const networks = site.networks();
-  await networks.ensureHost();
-  const attach = (name: string, rules?: NetworkRules) => networks.attach(site.id(name), { rules });
+  await networks.host.ensureHost();
+  const attach = (name: string, rules?: NetworkRules) =>
+    networks.attachments.attach(site.id(name), { rules });
   const db = await attach("db", { ingressPorts: [{ from: 7, to: 8080 }] });
   const app = await attach("app", { isInternal: true });
   const narrow = await attach("narrow", { egress: [{ cidr: "10.0.0.0/8", protocol: "tcp" }] });
@@ -86,8 +87,8 @@ Deno.test("only members of a private network reach each other at virtual address
     networks: [...shop.networks, { members: [outsider.address] }],
     views: [...shop.views, { containers: [outsider.address], targets }],
   };
-  await networks.setPrivateNetworks(rules);
-  assert.equal(await networks.ensureHost(), false, "the tables are as they should be");
+  await networks.host.setPrivateNetworks(rules);
+  assert.equal(await networks.host.ensureHost(), false, "the tables are as they should be");
   await using stack = new AsyncDisposableStack();
   for (const { netnsPath } of [db, outsider, site.outside]) stack.use(await serve(netnsPath));
   stack.use(await serve(db.netnsPath, 9090));
@@ -119,9 +120,9 @@ Deno.test("only members of a private network reach each other at virtual address
   assert.equal((await site.host.run("conntrack", "-L", "-p", "tcp", "--dport", "8079")).stdout, "");
 
   const next = site.networks();
-  assert.equal(await next.ensureHost(), true);
+  assert.equal(await next.host.ensureHost(), true);
   await assertReaches(app.netnsPath, { host: DB, what: "before a restarted agent knows the workloads" });
-  await next.setPrivateNetworks(rules);
+  await next.host.setPrivateNetworks(rules);
   for (
     const damage of [
       `insert rule ${TABLE} admit accept`,
@@ -131,15 +132,15 @@ Deno.test("only members of a private network reach each other at virtual address
     ]
   ) {
     await site.host.run("nft", damage);
-    assert.equal(await next.ensureHost(), true, damage);
+    assert.equal(await next.host.ensureHost(), true, damage);
     await assertReaches(app.netnsPath, { host: DB, what: damage });
   }
   await site.host.run("nft", `delete table ${TABLE}`);
-  await next.setPrivateNetworks({ ...rules, idle: [UNUSED] });
+  await next.host.setPrivateNetworks({ ...rules, idle: [UNUSED] });
   await assertReaches(app.netnsPath, { host: DB, what: "after a change of a table that was missing" });
-  await next.detach(site.id("db"));
+  await next.attachments.detach(site.id("db"));
   await assertCutOff(app.netnsPath, { host: DB, what: "after the end of db" });
-  assert.equal(await next.ensureHost(), false);
+  assert.equal(await next.host.ensureHost(), false);
 });
 
 Deno.test("a real host in the network of the virtual addresses is like any other", async () => {
@@ -148,20 +149,20 @@ Deno.test("a real host in the network of the virtual addresses is like any other
   for (const address of [HOST, IDLE]) await site.outside.run("ip", "address", "add", address, "dev", "lo");
   await site.host.run("ip", "address", "add", NODE, "dev", "lo");
   const networks = site.networks();
-  await networks.ensureHost();
-  await networks.setHostAccess({ closedPorts: [7946], openPorts: [PROXY] });
-  const app = await networks.attach(site.id("app"));
-  const internal = await networks.attach(site.id("internal"), { rules: { isInternal: true } });
+  await networks.host.ensureHost();
+  await networks.host.setHostAccess({ closedPorts: [7946], openPorts: [PROXY] });
+  const app = await networks.attachments.attach(site.id("app"));
+  const internal = await networks.attachments.attach(site.id("internal"), { rules: { isInternal: true } });
   await using stack = new AsyncDisposableStack();
   for (const port of [8080, 7946]) stack.use(await serve(site.outside.netnsPath, port));
   for (const port of [8080, PROXY]) stack.use(await serve(site.host.netnsPath, port));
   await assertCutOff(app.netnsPath, { host: HOST, what: "while the used addresses are unknown" });
-  await networks.setPrivateNetworks({ networks: [], views: [] });
+  await networks.host.setPrivateNetworks({ networks: [], views: [] });
   await assertReaches(app.netnsPath, { host: IDLE });
-  await networks.setPrivateNetworks({ ...network([app, internal], app), idle: [IDLE] });
+  await networks.host.setPrivateNetworks({ ...network([app, internal], app), idle: [IDLE] });
   await assertReaches(app.netnsPath, { host: HOST });
   await assertReaches(app.netnsPath, { host: NODE, port: PROXY });
-  await using _probe = await networks.attachProbe();
+  await using _probe = await networks.attachments.attachProbe();
   await Promise.all([
     assertCutOff(app.netnsPath, { host: IDLE, what: "an address that is in use, during a check" }),
     assertCutOff(internal.netnsPath, {
@@ -178,18 +179,18 @@ Deno.test("a real host in the network of the virtual addresses is like any other
 Deno.test("a freed address is used last, and its next user inherits no access", async () => {
   await using site = await Site.create();
   const networks = site.networks({ subnet: "192.168.127.0/28" });
-  await networks.ensureHost();
-  const attach = (name: string | number) => networks.attach(site.id(`${name}`));
+  await networks.host.ensureHost();
+  const attach = (name: string | number) => networks.attachments.attach(site.id(`${name}`));
   const [db, app] = [await attach("db"), await attach("app")];
   await Promise.all(Array.from({ length: 11 }, (_, index) => attach(index)));
   // Another agent frees an address that is after that of db in host-local's order.
-  await site.networks({ subnet: "192.168.127.0/28" }).detach(site.id("0"));
-  await networks.setPrivateNetworks(network([db, app], db));
+  await site.networks({ subnet: "192.168.127.0/28" }).attachments.detach(site.id("0"));
+  await networks.host.setPrivateNetworks(network([db, app], db));
   await using _db = await answer(site, db, "db");
   await using _app = await serve(app.netnsPath);
   await using flow = connect(site, app, `udp/${DB}`);
   assert.equal(await flow.ask(), `db ${app.address}`);
-  await networks.detach(site.id("db"));
+  await networks.attachments.detach(site.id("db"));
   assert.notEqual((await attach("first")).address, db.address);
   const heir = await attach("heir");
   assert.equal(heir.address, db.address);

@@ -9,7 +9,7 @@ import { DEFAULT_VM_SETTINGS } from "../vm/selection.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { silentLog } from "../lib/log.ts";
-import { ContainerNetworks } from "../network/mod.ts";
+import { type ContainerNetworks, containerNetworks } from "../network/mod.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { LayerFiles } from "./layer_files.ts";
 import { HostSpecBuilder } from "./mod.ts";
@@ -27,7 +27,7 @@ class Bench implements AsyncDisposable {
   static async start(): Promise<Bench> {
     const containerd = await startContainerd();
     const host = await TestHost.create();
-    const networks = new ContainerNetworks({
+    const networks = containerNetworks({
       dataDir: containerd.scratch,
       subnet: "192.168.127.0/24",
       cniPath: ["/usr/lib/cni"],
@@ -36,7 +36,7 @@ class Bench implements AsyncDisposable {
       run: host.runCommand,
       writeSysctl: host.writeSysctl,
     });
-    await networks.ensureHost();
+    await networks.host.ensureHost();
     return new Bench(containerd, host, networks);
   }
 
@@ -77,7 +77,7 @@ class Bench implements AsyncDisposable {
       labels: { "containerd.io/gc.root": "test" },
     });
     await fillRootfs(mounts[0].source);
-    const guest = await this.networks.attach(id);
+    const guest = await this.networks.attachments.attach(id);
     const layerFiles = new LayerFiles();
     const specs = new HostSpecBuilder({
       dir: `${scratch}/containers`,
@@ -113,7 +113,7 @@ class Bench implements AsyncDisposable {
     const { exitStatus } = await client.tasks.wait({ containerId: id }, { timeoutMs: 60_000 });
     await client.tasks.delete({ containerId: id });
     await client.containers.delete({ id });
-    await this.networks.detach(id);
+    await this.networks.attachments.detach(id);
     await specs.release(id);
     return { output: await Deno.readTextFile(log), exitCode: exitStatus, limits };
   }

@@ -1,5 +1,6 @@
 import { hostPathsOf } from "../container/record.ts";
 import type { FileAccess, FilePart, FileUpload } from "../contract/file_access.ts";
+import type { NetworkRules } from "../contract/network_rules.ts";
 import type { Accelerator } from "../contract/runtimes.ts";
 import {
   type AttachOptions,
@@ -26,7 +27,6 @@ import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { LOG_OWNER_LABEL, parseLogOwner } from "../contract/logs.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
-import type { NetworkRules } from "../network/mod.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { chooseAccelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
 import { MemoryMeasures } from "./memory_measures.ts";

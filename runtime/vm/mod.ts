@@ -17,7 +17,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
-import type { ContainerNetwork } from "../network/mod.ts";
+import type { ContainerNetwork } from "../network/contract.ts";
 import { CONTROL_TAP, TAP_USER } from "../network/taps.ts";
 import { openFilesLimit, type RuntimeSpec, type SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";

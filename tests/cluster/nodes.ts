@@ -274,7 +274,6 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       virtualNetwork: "10.127.0.0/16",
       ports: new FakePortForwarding(),
       hasIpv6: false,
-      attachProbe: () => Promise.reject(new Error("its containers have no network")),
       readFirewall: () => Promise.resolve({ chains: [], nftablesConf: "" }),
       resetClients: done,
       resetConnections: done,
@@ -283,6 +282,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),
     },
+    attachments: { attachProbe: () => Promise.reject(new Error("its containers have no network")) },
     sleepGates: new FakeSleepGates(),
     ballast: {
       isFull: () => Promise.resolve(false),

@@ -1,4 +1,4 @@
-import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/mod.ts";
+import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/virtual_addresses.ts";
 import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 import type { AddressEntries } from "../../proxy/names/address_book.ts";
 import { localClients, zoneKey } from "../../proxy/names/member_names.ts";

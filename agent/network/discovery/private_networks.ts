@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -22,7 +22,7 @@ import { stillUnknown, withRemembered } from "./remembered_members.ts";
 const REMEMBERED_POLL_MS = 500;
 
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
-  networks: Pick<ContainerNetworks, "setPrivateNetworks" | "virtualNetwork">;
+  networks: Pick<HostNetwork, "setPrivateNetworks" | "virtualNetwork">;
   manager: Pick<WorkloadManager, "list">;
   proxy: Pick<Proxy, "setNames">;
   log: Log;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { isIPv4 } from "node:net";
 import { overlaps } from "../../../runtime/lib/cidr.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
+import type { PrivateNetworkRules } from "../../../runtime/network/virtual_addresses.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";

@@ -47,9 +47,11 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   await using site = await Site.create();
   await using stack = new AsyncDisposableStack();
   const { dir, host } = site, networks = site.networks();
-  await networks.ensureHost();
+  await networks.host.ensureHost();
   const [client, old, next] = await Promise.all(
-    ["client", "old", "next"].map((name) => networks.attach(site.id(name), { hasUserNamespace: true })),
+    ["client", "old", "next"].map((name) =>
+      networks.attachments.attach(site.id(name), { hasUserNamespace: true })
+    ),
   );
   const web = replica("shop/web.1", { address: old.address });
   const absent = (service: string, length: number) =>
@@ -66,7 +68,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   const own = replica("shop/many.1", { address: client.address });
   const members = [own, ...absent("many", MANY - 1), web, ...absent("web", 2)];
   const directory = new Directory({ selfId: SELF, members, addresses: [] });
-  await networks.setPrivateNetworks(directory.rules());
+  await networks.host.setPrivateNetworks(directory.rules());
   const clients = [{ id: own.id, address: client.address, hasNetworks: true, dns: [], isInternal: true }];
 
   const start = ([program, ...args]: string[]) =>
@@ -85,7 +87,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
     Deno.execPath(),
     "eval",
     NAME_SERVER,
-    networks.gateway,
+    networks.host.gateway,
     JSON.stringify({ clients, directory: directory.state }),
   ]);
   const source = new URL("../../../tests/support/lookup.c", import.meta.url).pathname;
@@ -108,7 +110,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
   for (const [resolver, command] of Object.entries(resolvers)) {
     await t.step(`${resolver} gets all replicas, its own address first, and names of addresses`, async () => {
       const lookup = (name: string) => run([...inClient, ...command, name]);
-      for (const server of [`${networks.gateway}\noptions edns0`, "127.0.0.11"]) {
+      for (const server of [`${networks.host.gateway}\noptions edns0`, "127.0.0.11"]) {
         await Deno.writeTextFile(`${dir}/resolv.conf`, `search internal\nnameserver ${server}\n`);
         assert.deepEqual(
           (await lookup("web")).sort(),
@@ -137,7 +139,7 @@ Deno.test("real resolvers find the members of a private network", async (t) => {
       for (const { netnsPath } of [client, next]) stack.use(await serve(netnsPath));
       await get("asked?name=many");
       const updated = [own, replica("shop/web.1", { address: next.address, revision: "2-b" })];
-      await networks.setPrivateNetworks(new Directory({ ...directory.state, members: updated }).rules());
+      await networks.host.setPrivateNetworks(new Directory({ ...directory.state, members: updated }).rules());
       for (const path of ["kept", "kept", "kept", "asked?name=web"]) {
         assert.ok((await get(path))[0].endsWith(client.address), path);
       }

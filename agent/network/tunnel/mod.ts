@@ -12,7 +12,7 @@ import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -65,7 +65,7 @@ export interface NodeTunnelOptions {
    */
   port: number;
   tunnel: Tunnel;
-  networks: Pick<ContainerNetworks, "gateway" | "resetConnections" | "setPeerSubnets">;
+  networks: Pick<HostNetwork, "gateway" | "resetConnections" | "setPeerSubnets">;
   subnets: Pick<Subnets, "of" | "furtherOf" | "listen">;
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;

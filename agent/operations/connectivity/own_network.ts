@@ -15,7 +15,8 @@ import {
   type Firewall,
   type Ports,
 } from "../../../runtime/network/firewall/mod.ts";
-import { type ContainerNetworks, parseSubnet } from "../../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../../runtime/network/host_network.ts";
+import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
@@ -47,9 +48,9 @@ export const MAX_SENDING = 4;
 /** Address of systemd-resolved's stub resolver, and the file that lists its upstream servers. */
 const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" };
 
-export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost" | "networks"> {
+export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost"> {
   config: Pick<AgentConfig, "dns" | "proxyBindHosts" | "cluster">;
-  networks: Pick<ContainerNetworks, "gateway" | "hasIpv6" | "attachProbe" | "readFirewall">;
+  networks: Pick<HostNetwork, "gateway" | "hasIpv6" | "readFirewall">;
   membership: Pick<SerfMember, "members" | "self">;
   subnets: Pick<Subnets, "of">;
 }

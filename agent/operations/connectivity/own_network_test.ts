@@ -36,7 +36,7 @@ function nodeWith(
     // The machine lacks this address, so no port is opened for mirrors.
     config: { dns: [NAME_SERVER], cluster: { bind: { host: "192.0.2.1" } } },
     membership: { self: { address: { host: "192.0.2.1" } } },
-    networks: { attachProbe },
+    attachments: { attachProbe },
     nameServer: { answerProbe: () => new DisposableStack() },
     ports: { ownTcpPorts },
     prober: {

@@ -4,7 +4,7 @@ import { type ProbeTargets, ProbeTargetsSchema } from "../../../proto/gen/hyperc
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
-import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
+import type { Attachments } from "../../../runtime/network/attachments.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/probe_network.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
@@ -23,7 +23,7 @@ const WORKLOAD_MS = 300;
 
 export interface OpenTargetsOptions {
   nodeId: string;
-  networks: Pick<ContainerNetworks, "attachProbe">;
+  attachments: Pick<Attachments, "attachProbe">;
   nameServer: Pick<PrivateNetworks, "answerProbe">;
   ports: Pick<PublishedPorts, "ownTcpPorts">;
   prober: Pick<PortProber, "probe" | "within">;
@@ -92,7 +92,7 @@ export class OpenTargets implements AsyncDisposable {
   }
 
   async #create(): Promise<TargetsInUse> {
-    const { nodeId, networks, nameServer, prober, mirrorHost } = this.#options;
+    const { nodeId, attachments, nameServer, prober, mirrorHost } = this.#options;
     await using stack = new AsyncDisposableStack();
     const targets = create(ProbeTargetsSchema, { nodeId });
     // Listen at both ends of the mirror port range, because a firewall rule may match only a part of the
@@ -103,7 +103,7 @@ export class OpenTargets implements AsyncDisposable {
     }
     let network: ProbeNetwork | undefined;
     try {
-      const attached = stack.use(await networks.attachProbe());
+      const attached = stack.use(await attachments.attachProbe());
       stack.use(
         prober.within(attached.netnsPath, () => Deno.listen({ hostname: "0.0.0.0", port: PROBE_PORT })),
       );

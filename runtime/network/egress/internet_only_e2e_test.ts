@@ -65,9 +65,11 @@ Deno.test("an internet-only container reaches no private address, node or worklo
   await outside.run("sh", "-ec", foreign.map((address) => `ip address add ${address} dev lo`).join("\n"));
   await host.run("ip", "address", "add", PUBLIC_NODE, "dev", uplink.interface);
   const networks = site.networks();
-  await networks.ensureHost();
-  const ordinary = await networks.attach(site.id("a"));
-  const box = await networks.attach(site.id("box"), { rules: { isInternetOnly: true, isInternal: true } });
+  await networks.host.ensureHost();
+  const ordinary = await networks.attachments.attach(site.id("a"));
+  const box = await networks.attachments.attach(site.id("box"), {
+    rules: { isInternetOnly: true, isInternal: true },
+  });
   await Promise.all([
     serve(outside.netnsPath, 80, 53),
     serve(host.netnsPath, NAME_SERVER_PORT, PROXY, ALLOWED),
@@ -80,8 +82,8 @@ Deno.test("an internet-only container reaches no private address, node or worklo
     hostPort: PUBLISHED + 10 * i,
     targets: [address],
   }));
-  await networks.ports.set({ forwarded, exposed: [] });
-  await networks.setHostAccess({ openPorts: [PROXY], allowedPorts: [ALLOWED], nodeAddresses: [MEMBER] });
+  await networks.host.ports.set({ forwarded, exposed: [] });
+  await networks.host.setHostAccess({ openPorts: [PROXY], allowedPorts: [ALLOWED], nodeAddresses: [MEMBER] });
 
   await t.step(
     "an ordinary one reaches all of them",
@@ -93,25 +95,25 @@ Deno.test("an internet-only container reaches no private address, node or worklo
   });
 
   await t.step("then it reaches the internet, and still serves its own ports", async () => {
-    await networks.setClusterNetworks(CLUSTER_NETWORKS);
+    await networks.host.setClusterNetworks(CLUSTER_NETWORKS);
     await assertOnly(box.netnsPath, OPEN);
     assert.equal((await reached(outside.netnsPath, at(PUBLISHED + 10, ["10.91.0.1"]), 30)).length, 1);
-    assert.equal(await networks.ensureHost(), false, "the table is as it should be");
+    assert.equal(await networks.host.ensureHost(), false, "the table is as it should be");
   });
 
   await t.step("the rules return after a flush, and the next agent keeps them", async () => {
     await host.run("nft", "flush", "ruleset");
     assert.deepEqual(await reached(box.netnsPath, at(80, [OUTSIDE, ...PRIVATE]), 0.7), []);
-    assert.equal(await networks.ensureHost(), true);
+    assert.equal(await networks.host.ensureHost(), true);
     const next = site.networks();
-    await next.ensureHost();
+    await next.host.ensureHost();
     await assertOnly(box.netnsPath, OPEN);
-    assert.equal(await next.ensureHost(), false);
+    assert.equal(await next.host.ensureHost(), false);
   });
 
   await t.step("a policy restricts it further, and opens nothing", async () => {
     const egress = [{ cidr: "0.0.0.0/0", protocol: "tcp" as const, ports: [{ from: 80, to: 80 }] }];
-    await networks.setRules(site.id("box"), { isInternetOnly: true, egress });
+    await networks.attachments.setRules(site.id("box"), { isInternetOnly: true, egress });
     await assertOnly(box.netnsPath, at(80, [INTERNET[0], INTERNET[2]]));
   });
 });

@@ -21,9 +21,10 @@ const COUNTER = `add table ip seen; add counter ip seen queries
 Deno.test("the kernel cuts off a flood of name queries, and spares the neighbor", async () => {
   await using site = await Site.create();
   const { host } = site, networks = site.networks(), { burst, perSecond } = MAX_QUERY_PACKETS;
-  await networks.ensureHost();
-  const box = await networks.attach(site.id("box"), { rules: { isInternetOnly: true } });
-  const plain = await networks.attach(site.id("plain")), neighbor = await networks.attach(site.id("next"));
+  await networks.host.ensureHost();
+  const box = await networks.attachments.attach(site.id("box"), { rules: { isInternetOnly: true } });
+  const plain = await networks.attachments.attach(site.id("plain")),
+    neighbor = await networks.attachments.attach(site.id("next"));
   await host.run("nft", COUNTER);
   const arriving = async (
     { netnsPath }: ContainerNetwork,
@@ -38,7 +39,7 @@ Deno.test("the kernel cuts off a flood of name queries, and spares the neighbor"
       count >= burst && count <= burst + perSecond * (performance.now() - beganMs) / 1_000,
       `${count}`,
     );
-    assert.equal(await networks.ensureHost(), false, "the counts do not look like a damaged table");
+    assert.equal(await networks.host.ensureHost(), false, "the counts do not look like a damaged table");
     assert.equal(await arriving(neighbor, to, protocol, 100), 100);
   }
   await until("the sandbox is heard again", async () => await arriving(box, GATEWAY, "udp", 1) === 1);

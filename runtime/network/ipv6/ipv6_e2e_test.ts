@@ -91,8 +91,8 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
   const translated = [FAR_IPV4, OTHER_NODE_IPV4, METADATA, "168.63.129.16", "10.91.0.1"].map(nat64Of);
   const addresses = [FAR, OTHER_NODE, FAR_IPV4, ...METADATA_IPV6, ...translated];
   await sh(outside, addresses.map((address) => `ip address add ${address} dev lo`).join("; "));
-  await networks.ensureHost();
-  const early = await networks.attach(site.id("early"));
+  await networks.host.ensureHost();
+  const early = await networks.attachments.attach(site.id("early"));
 
   await t.step("a node without a route to the IPv6 internet gives them none", async () => {
     assert.equal(await sh(early, "ip -6 route show default; ip -6 address show scope global"), "");
@@ -105,8 +105,11 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
   await site.addIpv6();
   await t.step("nor does one on which IPv6 is turned off for new interfaces", async () => {
     await sh(host, "sysctl -qw net.ipv6.conf.default.disable_ipv6=1");
-    await networks.ensureHost();
-    assert.equal(await sh(await networks.attach(site.id("without")), "ip -6 route show default"), "");
+    await networks.host.ensureHost();
+    assert.equal(
+      await sh(await networks.attachments.attach(site.id("without")), "ip -6 route show default"),
+      "",
+    );
     assert.equal(await sh(host, "sysctl -n net.ipv6.conf.all.forwarding"), "0");
     await sh(host, "sysctl -qw net.ipv6.conf.default.disable_ipv6=0");
   });
@@ -115,15 +118,15 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
     host,
     "for chain in INPUT FORWARD; do ip6tables -P $chain DROP; done; ip6tables -A INPUT -i up+ -j ACCEPT",
   );
-  assert.equal(await networks.ensureHost(), false);
-  const a = await networks.attach(site.id("a"));
+  assert.equal(await networks.host.ensureHost(), false);
+  const a = await networks.attachments.attach(site.id("a"));
   const veth = /dev (\S+)/.exec(await sh(host, `ip route get ${a.address}`))![1];
   await Promise.all([
     serve(stack, outside, 8080, 8081, 53, GOSSIP, MIRROR),
     serve(stack, host, 8080, PROXY, ALLOWED, MIRROR),
     serve(stack, early, 8080, 8081),
   ]);
-  await networks.setHostAccess({
+  await networks.host.setHostAccess({
     openPorts: [PROXY],
     allowedPorts: [ALLOWED, MIRROR],
     closedPorts: [GOSSIP],
@@ -141,8 +144,8 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
         );
       }
       await sh(host, "ip6tables -P INPUT ACCEPT");
-      await networks.check(site.id("a"));
-      assert.equal(await networks.ensureHost(), false);
+      await networks.attachments.check(site.id("a"));
+      assert.equal(await networks.host.ensureHost(), false);
     },
   );
 
@@ -205,27 +208,27 @@ for source, to in [(each, "${FAR}") for each in ${JSON.stringify(forged)}] + [("
 
   await t.step("flushed rules for IPv6 are restored", async () => {
     await sh(host, "nft flush ruleset; ip6tables -P FORWARD DROP");
-    assert.equal(await networks.ensureHost(), true);
+    assert.equal(await networks.host.ensureHost(), true);
     await reaches(a, [FAR]);
     await isCutOff(a, [NODE_IPV6], [OTHER_NODE, MIRROR]);
   });
 
   await t.step("a failure of ip6tables keeps no rules for IPv4 from being restored", async () => {
     await sh(host, "iptables -F FORWARD; nft add rule ip6 filter FORWARD ct label 1 ct zone 1 accept");
-    await assert.rejects(networks.ensureHost(), /ip6tables/);
+    await assert.rejects(networks.host.ensureHost(), /ip6tables/);
     assert.match(await sh(host, "iptables -S FORWARD"), /ACCEPT\n-A FORWARD/);
     await sh(host, "nft flush chain ip6 filter FORWARD");
-    await networks.ensureHost();
+    await networks.host.ensureHost();
   });
 
   await t.step("their IPv6 connections get no mark by which the loop of ports is routed", async () => {
-    await networks.setPrivateNetworks({ networks: [], views: [] });
+    await networks.host.setPrivateNetworks({ networks: [], views: [] });
     await reaches(a, [FAR, 8081]);
     assert.match(await sh(host, `conntrack -L -d ${FAR} -p tcp --dport 8081`), / mark=0 /);
   });
 
   await t.step("egress rules, internal networks and ingress_ports apply to IPv6", async () => {
-    const set = (rules?: NetworkRules) => networks.setRules(site.id("a"), rules);
+    const set = (rules?: NetworkRules) => networks.attachments.setRules(site.id("a"), rules);
     await set({ egress: [{ cidr: "0.0.0.0/0", protocol: "any" }] });
     await reaches(a, [OUTSIDE], [translated[0]]);
     await isRefused(a, FAR);
@@ -243,28 +246,28 @@ for source, to in [(each, "${FAR}") for each in ${JSON.stringify(forged)}] + [("
     await reaches(a, [FAR, 8081]);
     await sh(a, `busybox ping -c 1 -W 60 ${FAR}`);
     await isCutOff(a, [FAR], [OUTSIDE_IPV6, 8081], [NODE_IPV6, PROXY]);
-    await networks.check(site.id("a"));
+    await networks.attachments.check(site.id("a"));
     await set({ isInternal: true });
     await isCutOff(a, [FAR], [translated[0]], [NODE_IPV6, PROXY]);
     await set();
-    await networks.setRules(site.id("early"), { ingressPorts: ports });
+    await networks.attachments.setRules(site.id("early"), { ingressPorts: ports });
     await sh(host, "ip neighbour flush all");
     await reaches(host, [ipv6Of(early.address), 8081]);
     await isCutOff(host, [ipv6Of(early.address)]);
   });
 
   await t.step("the limit of connections counts both IP versions together", async () => {
-    const limited = await networks.attach(site.id("limited"), { connectionsLimit: 2 });
+    const limited = await networks.attachments.attach(site.id("limited"), { connectionsLimit: 2 });
     const script = `import socket
 held = [socket.create_connection((host, 8080), 60) for host in ("${OUTSIDE}", "${FAR}")]
 for host in ("${OUTSIDE}", "${FAR}"):
     try: socket.create_connection((host, 8080), 0.3); print("connected")
     except TimeoutError: pass`;
     assert.equal(await sh(limited, `python3 -Ic "$0"`, script), "");
-    await networks.check(site.id("limited"));
+    await networks.attachments.check(site.id("limited"));
     const flows = () => sh(host, `conntrack -L -s ${ipv6Of(limited.address)}`);
     assert.notEqual(await flows(), "");
-    await networks.detach(site.id("limited"));
+    await networks.attachments.detach(site.id("limited"));
     assert.equal(await flows(), "", "the next container with this address inherits no connection");
   });
 
@@ -320,8 +323,8 @@ Deno.test("a node that forwards IPv6 keeps its advertised route, and routes no s
   const before = await settings();
   await advertise();
   const networks = site.networks();
-  await networks.ensureHost();
-  const container = await networks.attach(site.id("a"));
+  await networks.host.ensureHost();
+  const container = await networks.attachments.attach(site.id("a"));
 
   await t.step("only all/forwarding changes, and later advertisements count", async () => {
     assert.notEqual(await route(), "");
@@ -334,9 +337,9 @@ Deno.test("a node that forwards IPv6 keeps its advertised route, and routes no s
   await t.step("a stranger is not routed over IPv6, also after a flush and new data", async () => {
     await sh(host, "nft flush ruleset");
     await reaches(outside, [PRIVATE]);
-    await site.networks().ensureHost();
+    await site.networks().host.ensureHost();
     await Deno.remove(`${site.dir}/network/ipv6.json`);
-    await site.networks().ensureHost();
+    await site.networks().host.ensureHost();
     await Promise.all([isCutOff(outside, [PRIVATE]), isCutOff(lan, [FAR])]);
   });
 
@@ -370,9 +373,9 @@ Deno.test("a node that forwards IPv6 keeps its advertised route, and routes no s
 
   await t.step("a machine that becomes an IPv6 router is one, also after uninstall", async () => {
     const next = site.networks();
-    await next.ensureHost();
+    await next.host.ensureHost();
     await sh(host, "sysctl -qw net.ipv6.conf.all.forwarding=1");
-    await next.ensureHost();
+    await next.host.ensureHost();
     await reaches(outside, [PRIVATE]);
     await removeSubnet({
       dataDir: site.dir,

@@ -9,11 +9,11 @@ Deno.test("a probe network reaches only itself, and is removed also after a cras
   const networks = site.networks(), neighbor = site.id("neighbor");
   const traces =
     async () => [await site.traces(), /probe/.test((await site.host.run("nft", "list tables")).stdout)];
-  await networks.ensureHost();
+  await networks.host.ensureHost();
   {
-    const other = await networks.attach(neighbor);
-    await using probe = await networks.attachProbe();
-    await networks.collectGarbage(() => Promise.resolve(new Set([neighbor])));
+    const other = await networks.attachments.attach(neighbor);
+    await using probe = await networks.attachments.attachProbe();
+    await networks.attachments.collectGarbage(() => Promise.resolve(new Set([neighbor])));
     using listeners = new DisposableStack();
     for (const { netnsPath } of [probe, other]) {
       listeners.use(prober.within(netnsPath, () => Deno.listen({ port: PROBE_PORT })));
@@ -22,10 +22,10 @@ Deno.test("a probe network reaches only itself, and is removed also after a cras
     for (const [{ netnsPath }, { address: host }] of [[probe, other], [other, probe]]) {
       assert.equal(await prober.probe({ host, port: PROBE_PORT }, { netnsPath, timeoutMs: 100 }), "silent");
     }
-    await networks.detach(neighbor);
+    await networks.attachments.detach(neighbor);
   }
   assert.deepEqual(await traces(), [NOTHING, false]);
-  await networks.attachProbe();
-  await site.networks().collectGarbage(() => Promise.resolve(new Set()));
+  await networks.attachments.attachProbe();
+  await site.networks().attachments.collectGarbage(() => Promise.resolve(new Set()));
   assert.deepEqual(await traces(), [NOTHING, false]);
 });

@@ -7,12 +7,12 @@ Deno.test("the kernel holds connections for a sleeping or temporarily unavailabl
   await site.host.run("iptables", ..."-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT".split(" "));
   await site.addIpv6();
   const networks = site.networks();
-  await networks.ensureHost();
+  await networks.host.ensureHost();
   const [server, client, stranger] = await Promise.all(
-    ["server", "client", "stranger"].map((name) => networks.attach(site.id(name))),
+    ["server", "client", "stranger"].map((name) => networks.attachments.attach(site.id(name))),
   );
   const virtual = "10.127.0.9";
-  await networks.setPrivateNetworks({
+  await networks.host.setPrivateNetworks({
     networks: [{ members: [server.address, client.address] }],
     views: [{ containers: [client.address], targets: [{ address: virtual, container: server.address }] }],
   });
@@ -24,7 +24,7 @@ Deno.test("the kernel holds connections for a sleeping or temporarily unavailabl
     except: [],
     hasNoRelay: true,
   } as const;
-  await networks.ports.set({
+  await networks.host.ports.set({
     forwarded: [],
     forwardedIpv6: [{ ...port, targets: [server.address] }],
     exposed: [],

@@ -5,7 +5,8 @@ import { until } from "../../../tests/support/until.ts";
 import { runCommand } from "../../lib/command.ts";
 import { silentLog } from "../../lib/log.ts";
 import { MountCalls } from "../../userns/mount_calls.ts";
-import { type ContainerNetwork, ContainerNetworks } from "../mod.ts";
+import type { ContainerNetwork } from "../contract.ts";
+import { containerNetworks } from "../mod.ts";
 import { NODE_IPV6, OUTSIDE, SUBNET } from "../testing.ts";
 import type { Wait } from "./switch_gates.ts";
 
@@ -47,15 +48,15 @@ const untilReleased = (rule: string) =>
 async function startAgent() {
   const stack = new AsyncDisposableStack();
   const mounts = new MountCalls();
-  const networks = new ContainerNetworks({ dataDir, subnet: SUBNET, cniPath: [], mounts, log: silentLog });
-  await networks.ensureHost();
+  const networks = containerNetworks({ dataDir, subnet: SUBNET, cniPath: [], mounts, log: silentLog });
+  await networks.host.ensureHost();
   await run("iptables", "-P", "INPUT", "ACCEPT");
-  stack.use(networks.sleepGates.start());
+  stack.use(networks.host.sleepGates.start());
   const members = [server.address, client.address];
   return Object.assign(stack, {
     networks,
     name: (containers: string[], ...waits: Wait[]) =>
-      networks.setPrivateNetworks({
+      networks.host.setPrivateNetworks({
         networks: [{ members }],
         views: [{
           containers: members,
@@ -65,7 +66,7 @@ async function startAgent() {
         waits,
       }),
     publish: (targets: string[], ...waits: Wait[]) =>
-      networks.ports.set({
+      networks.host.ports.set({
         forwarded: [{ protocol: "tcp", hostPort: PORT, containerPort: PORT, count: 1, except: [], targets }],
         exposed: [],
         waits,
@@ -84,7 +85,7 @@ Deno.test("a client of a name waits for the next container and its port, and a r
   assert.match(await ask(server, virtual), /refused/);
   await answer();
   assert.equal(await asked, client.address);
-  assert.equal(await agent.networks.sleepGates.restore(), false);
+  assert.equal(await agent.networks.host.sleepGates.restore(), false);
 });
 
 Deno.test("the clients of a published port wait, and keep their addresses", async () => {

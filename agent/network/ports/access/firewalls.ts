@@ -4,7 +4,7 @@ import { ipv4Number, ipv4Text } from "../../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../../runtime/lib/shared_runs.ts";
 import { closedFamilies, type Firewall, type Site } from "../../../../runtime/network/firewall/mod.ts";
-import type { ContainerNetworks } from "../../../../runtime/network/mod.ts";
+import type { HostNetwork } from "../../../../runtime/network/host_network.ts";
 import type { PeerNetwork } from "../../../cluster/peer/mod.ts";
 import { hostPortsText, type PublishedMapping } from "../../../spec/ports.ts";
 
@@ -14,7 +14,7 @@ const CLOSURES = { none: Closure.NONE, ipv6: Closure.IPV6, all: Closure.ALL };
 
 export interface FirewallsOptions {
   nodeId: string;
-  networks: Pick<ContainerNetworks, "gateway" | "readFirewall">;
+  networks: Pick<HostNetwork, "gateway" | "readFirewall">;
   network: Pick<PeerNetwork, "client">;
   interfaces: () => Site["interfaces"];
   floatingAddresses: readonly string[];
