@@ -115,7 +115,7 @@ Deno.test("the kernel forwards published ports", async (t) => {
   }
   await Promise.all([networks.host.ensureHost(), farNetworks.host.ensureHost()]);
   const [a, b, c] = await Promise.all(["a", "b", "c"].map(async (name) => {
-    const container = await (name === "c" ? farNetworks : networks).attach(site.id(name));
+    const container = await (name === "c" ? farNetworks : networks).attachments.attach(site.id(name));
     assert.equal(await python(stack, container.netnsPath, SERVER, name).read(), "up");
     return container;
   }));
@@ -124,7 +124,7 @@ Deno.test("the kernel forwards published ports", async (t) => {
   );
   const protocols = ["tcp", "udp"] as const, protocol = "udp", seconds = BRIEF_S;
   const usual = { hostPort: 8080, containerPort: 80, count: 1, except: [], targets: [a.address] };
-  const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks) =>
+  const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks.host) =>
     ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
   const exposeTo = (nodeSubnets: string[], guarded: GuardedPort[] = []) =>
     farNetworks.host.ports.set({

@@ -212,18 +212,19 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
       SUBNET,
     ]] as const
   ) {
-    await own.ensureHost();
+    await own.host.ensureHost();
     const route =
       `ip route add ${cidr} via ${other.gateway} dev ${TUNNEL_INTERFACE} onlink src ${own.gateway}`;
     // The policies are those of Docker and ufw.
     const firewall = "iptables -P FORWARD DROP; iptables -P INPUT DROP";
     await host.run("sh", "-ec", `ip link set ${TUNNEL_INTERFACE} up; ${route}; ${firewall}`);
   }
-  const app = await here.attach(near.id("app"), { rules: { isInternal: true } });
-  const local = await here.attach(near.id("local")), outsider = await here.attach(near.id("outsider"));
-  const db = await there.attach(far.id("db"));
+  const app = await here.attachments.attach(near.id("app"), { rules: { isInternal: true } });
+  const local = await here.attachments.attach(near.id("local")),
+    outsider = await here.attachments.attach(near.id("outsider"));
+  const db = await there.attachments.attach(far.id("db"));
   const members = [app, local, db];
-  for (const each of [here, there]) await each.setPrivateNetworks(network(members, db));
+  for (const each of [here, there]) await each.host.setPrivateNetworks(network(members, db));
   await using stack = new AsyncDisposableStack();
   stack.use(await answer(far, db, "db"));
   stack.use(await answer(near, local, "local"));
@@ -264,8 +265,8 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
 
   await t.step("only if both nodes admit them", async () => {
     for (const [lax, strict] of [[here, there], [there, here]]) {
-      await lax.setPrivateNetworks(network([...members, outsider], db));
-      await strict.setPrivateNetworks(network(members, db));
+      await lax.host.setPrivateNetworks(network([...members, outsider], db));
+      await strict.host.setPrivateNetworks(network(members, db));
       await assertCutOff(outsider.netnsPath, { host: db.address });
     }
     await Promise.all([
@@ -277,7 +278,7 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
   await t.step(
     "when a virtual address leads elsewhere, open connections stay and datagrams follow",
     async () => {
-      await here.setPrivateNetworks(network(members, local));
+      await here.host.setPrivateNetworks(network(members, local));
       assert.equal(await tcp.ask(), `db ${app.address}`);
       assert.equal(await udp.ask(), `local ${app.address}`);
       assert.equal(await stack.use(connect(near, app, `tcp/${DB}`)).ask(), `local ${app.address}`);
