@@ -46,5 +46,10 @@ export class UsageError extends CommandError {
   }
 }
 
+/** Returns the error `<action>: <reason>`, where `action` is like `Cannot deploy "shop"`. */
+export function actionError(action: string, reason: string, options?: ErrorOptions): CommandError {
+  return new CommandError(reason, exitCode.failed, { ...options, subject: action });
+}
+
 /** Receives the exit code of a command. Each command calls it once, at its end. */
 export type Finish = (code: number) => void;

@@ -13,6 +13,7 @@ import { checkHostRole } from "../spec/host/host_privileges.ts";
 import { checkEntry, checkSpawn } from "../apps/validation/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
+import { ERROR_TAG_HEADER } from "../../runtime/lib/error_tags.ts";
 
 /** Rules of all methods that the API serves, by `callName`. */
 export type AccessTable = ReadonlyMap<string, MethodRule & { fields: FieldRules }>;
@@ -176,7 +177,7 @@ export const ACCESS_ENDED = createContextKey<AbortSignal | undefined>(undefined,
 
 /** Returns the error for a call that is aborted because the client's token or login is no longer valid. */
 export function accessLost(): ConnectError {
-  return new ConnectError(ACCESS_LOST, Code.Unauthenticated);
+  return new ConnectError(ACCESS_LOST, Code.Unauthenticated, { [ERROR_TAG_HEADER]: "access-lost" });
 }
 
 /**

@@ -12,6 +12,13 @@ import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
 import { ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
 import { scopeOf } from "./principal.ts";
+import { ErrorPartsSchema } from "../../proto/gen/hypercore/v1/error_pb.ts";
+
+/**
+ * Longest message that is sent with its parts. The parts more than triple the size of the trailers, which
+ * gRPC clients limit.
+ */
+const MAX_DETAILED_LENGTH = 1_024;
 
 const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   invalid: Code.InvalidArgument,
@@ -40,7 +47,11 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   }
   if (error instanceof RuntimeError) {
     const tag = tagOf(error);
-    return new ConnectError(error.message, CODES[error.code], tag && { [ERROR_TAG_HEADER]: tag });
+    const { message, action, reason, field, value } = error;
+    const details = action === undefined || message.length > MAX_DETAILED_LENGTH
+      ? []
+      : [{ desc: ErrorPartsSchema, value: { action, reason, field, value } }];
+    return new ConnectError(message, CODES[error.code], tag && { [ERROR_TAG_HEADER]: tag }, details);
   }
   // Match by name, because Node's streams throw an AbortError that is not a DOMException.
   if (error instanceof Error && error.name === "AbortError") {

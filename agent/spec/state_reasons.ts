@@ -18,6 +18,11 @@ export const STATE_REASONS = {
   "awaits-copies": "it starts once the copies of",
 } as const;
 
+/** Says how a workload's process has ended. */
+export function exitText(exitCode: number | undefined): string {
+  return exitCode === undefined ? "its process is gone" : `exit code ${exitCode}`;
+}
+
 export type ReasonCode = keyof typeof STATE_REASONS;
 
 /** Whether a workload's state has the reason with this code. */

@@ -2,7 +2,7 @@ import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
-import { STATE_REASONS } from "../spec/state_reasons.ts";
+import { exitText, STATE_REASONS } from "../spec/state_reasons.ts";
 import { pendingDependency } from "./boot_order.ts";
 import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -554,8 +554,4 @@ export class Supervisor {
     }
     return workload;
   }
-}
-
-function exitText(exitCode: number | undefined): string {
-  return exitCode === undefined ? "its process is gone" : `exit code ${exitCode}`;
 }

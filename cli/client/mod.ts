@@ -34,6 +34,8 @@ import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
 import { parseHostPort } from "../parse/host_port.ts";
 import { parseSshDestination, type SshDestination } from "../parse/ssh_destination.ts";
 import { printable } from "../output/mod.ts";
+import { namesAction } from "../../runtime/lib/errors.ts";
+import { tagOf } from "../../runtime/lib/error_tags.ts";
 
 /** Name of the API token file in the agent's data directory. */
 export const TOKEN_FILE = "token";
@@ -245,10 +247,7 @@ export function apiError(
   const staysOnNode = api.context?.needsOwnNode && isConnectionError(failure);
   const reason = callReason(failure, api) +
     (staysOnNode ? "; this command concerns that node, so no other was tried" : "");
-  // The agent's message already names the failed action.
-  return new CommandError(reason.startsWith("Cannot ") ? reason : `${action}: ${reason}`, code, {
-    cause: error,
-  });
+  return new CommandError(reason, code, { subject: namesAction(reason) ? undefined : action, cause: error });
 }
 
 /** Reports whether an error arose on this side of the connection. The agent's own errors arrive without a cause. */
@@ -260,10 +259,10 @@ function callReason(error: ConnectError, api: Api): string {
   const text = printable(error.rawMessage, MAX_MESSAGE);
   // A message that begins with "Cannot" was written by the agent, so show it as it is. "Connection refused"
   // in such a message is not about the agent, but about another server such as a registry.
-  if (text.startsWith("Cannot ") && error.code !== Code.Unauthenticated) return text;
+  if (namesAction(text) && error.code !== Code.Unauthenticated) return text;
   // The agent has ended a running call, because the token is no longer valid. Its message already explains
   // that.
-  if (text.startsWith("Cannot go on")) return text;
+  if (tagOf(error) === "access-lost") return text;
   const { address, context } = api;
   const place = context === undefined ? address : `${context.node} of context "${context.name}"`;
   /** Returns how to give other flags. A context has to be saved again. */

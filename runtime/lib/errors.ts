@@ -62,6 +62,14 @@ export function bareReason(error: unknown, action?: string): string {
   return isBare ? error.reason : reasonOf(error);
 }
 
+/**
+ * Reports whether the message of a failed call already names the failed action. An error's parts cannot tell
+ * that, because an agent sends none for a message that was given whole.
+ */
+export function namesAction(message: string): boolean {
+  return message.startsWith("Cannot ");
+}
+
 /** Returns a thrown value as an Error. */
 export function asError(error: unknown): Error {
   return error instanceof Error ? error : new Error(String(error));

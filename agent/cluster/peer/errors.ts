@@ -1,9 +1,10 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { namesAction, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
+import { ErrorPartsSchema } from "../../../proto/gen/hypercore/v1/error_pb.ts";
 
 /** Context of a failed call, for its error message. */
 export interface FailedCall {
@@ -35,9 +36,9 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     const cause = signal.reason ?? error;
     return new RuntimeError("canceled", `Cannot ${verb} on node "${node}": canceled`, { cause });
   }
-  // Whether the other node's agent produced this error, as opposed to the connection. The agent's messages
-  // start with "Cannot" and already name the failed action.
-  const isTheirs = failure.rawMessage.startsWith("Cannot ");
+  const [parts] = failure.findDetails(ErrorPartsSchema);
+  // Whether the other node's agent produced this error, as opposed to the connection.
+  const isTheirs = parts !== undefined || namesAction(failure.rawMessage);
   if (isConnectionLoss(failure) || failure.code === Code.Unavailable && !isTheirs) {
     return unreachable(node, connectionReason(failure), { cause: error });
   }
@@ -50,7 +51,7 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
   if (start?.exitCode === 126 || start?.exitCode === 127) {
     return new ExecStartError(message, start.exitCode, { cause: error });
   }
-  return new RuntimeError(CODES[failure.code] ?? "failed", message, { cause: error });
+  return new RuntimeError(CODES[failure.code] ?? "failed", parts ?? message, { cause: error });
 }
 
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */

@@ -94,13 +94,16 @@ function statusText(
  */
 function volumeLines(applications: readonly AppState[]): string[] {
   const restores = applications.flatMap(({ name, services }) =>
-    mergeSentences(Array.from(
-      new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs))),
-      ([volume, atMs]) =>
-        `${volume} is restored as of ${
-          formatTime(atMs)
-        }; to clear this notice, run: ${commandLine`hypercore backup acknowledge ${name}`}`,
-    )).map((line) => line.startsWith("each of ") ? line : `volume ${line}`)
+    mergeSentences(
+      Array.from(
+        new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs))),
+        ([volume, atMs]) =>
+          `${volume} is restored as of ${
+            formatTime(atMs)
+          }; to clear this notice, run: ${commandLine`hypercore backup acknowledge ${name}`}`,
+      ),
+      "volume ",
+    )
   );
   const copies = new Map(
     applications.flatMap(({ services }) => services).flatMap(({ copies }) => Object.entries(copies)),

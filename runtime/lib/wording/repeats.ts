@@ -52,13 +52,16 @@ export function withoutVolumes(reason: string): string {
   return reason.replace(/\bvolume (?:"[^"]+"|\S+(?= (?:has|requires)\b)|(?<=of volume )\S+$)/g, "a volume");
 }
 
-/** Merges the sentences that differ only in their first word, the subject: `each of "a", "b", "c" and 2 more is down`. */
-export function mergeSentences(sentences: readonly string[]): string[] {
+/**
+ * Merges the sentences that differ only in their first word, the subject: `each of "a", "b", "c" and 2 more is down`.
+ * Puts `prefix` before each sentence that stays single.
+ */
+export function mergeSentences(sentences: readonly string[], prefix = ""): string[] {
   const parts = sentences.map((text) => ({ text, subject: text.split(" ", 1)[0] }));
   const restOf = ({ text, subject }: typeof parts[number]) => withoutVolumes(text.slice(subject.length));
   return groupSimilar(parts, restOf).map((group) =>
     group.length === 1
-      ? group[0].text
+      ? prefix + group[0].text
       : `each of ${someOf(group.map(({ subject }) => subject))}${restOf(group[0])}`
   );
 }

@@ -1,5 +1,5 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { hasReason } from "../../../spec/state_reasons.ts";
+import { exitText, hasReason } from "../../../spec/state_reasons.ts";
 import { type Absence, type ObservedReplica, withoutSecrets } from "./observation.ts";
 
 /** Something that is wrong with a replica now, or has gone wrong since it was last observed. */
@@ -105,8 +105,8 @@ function isUnhealthy(state: WorkloadState): boolean {
     : status === "backing-off" && hasReason(state, "exited") && exitReason === "unhealthy";
 }
 
-function crashReason({ exitReason, exitCode, reason }: WorkloadState): string {
-  return withoutSecrets(
-    exitReason || (exitCode === undefined ? reason.replace(/^ended: /, "") : `exit code ${exitCode}`),
-  );
+function crashReason(state: WorkloadState): string {
+  const { exitReason, exitCode, reason } = state;
+  const hasExited = exitCode !== undefined || hasReason(state, "exited");
+  return withoutSecrets(exitReason || (hasExited ? exitText(exitCode) : reason));
 }

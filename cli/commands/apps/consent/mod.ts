@@ -6,7 +6,7 @@
  */
 
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { CommandError, UsageError } from "../../../exit.ts";
+import { actionError, CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import type { ConsentOptions } from "../../../options/mod.ts";
@@ -50,12 +50,12 @@ export async function grantConsent(consents: readonly Consent[], question: Quest
       const reason = doubt === undefined
         ? withoutTerminal(open, needsYes ? "--yes" : `${flags} or --yes`)
         : `${doubt}, so --yes does not grant new access. Review the items marked with !, then confirm in a terminal, or add: ${flags}`;
-      throw new UsageError(printable(`${action}: ${reason}`, Infinity));
+      throw new UsageError(printable(reason, Infinity), { subject: action });
     }
     if (doubt !== undefined) await io.err(`warning: ${printable(doubt, Infinity)}\n`);
     const lasts = paragraphs.some(({ needsConsent, isOnce }) => needsConsent && !isOnce);
     const text = `Allow the items marked with !${lasts ? ", now and for later deployments" : ""}?`;
-    if (!await isConfirmed(text, io)) throw new CommandError(`${action}: nothing was changed`);
+    if (!await isConfirmed(text, io)) throw actionError(action, "nothing was changed");
   }
   for (const consent of consents) await store(consent, io);
   return mustAsk;

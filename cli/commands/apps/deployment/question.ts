@@ -1,4 +1,4 @@
-import { CommandError, UsageError } from "../../../exit.ts";
+import { actionError, CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
@@ -47,8 +47,10 @@ export async function confirmDespiteYes(
 ): Promise<void> {
   await io.err(text);
   if (isDryRun) return;
-  if (!io.stdinIsTerminal) throw new UsageError(printable(`${action}: ${reason}; ${advice}`, Infinity));
+  if (!io.stdinIsTerminal) {
+    throw new UsageError(printable(`${reason}; ${advice}`, Infinity), { subject: action });
+  }
   if (!await isConfirmed(`Allow the items marked with ! (${reason})?`, io)) {
-    throw new CommandError(`${action}: nothing was changed`);
+    throw actionError(action, "nothing was changed");
   }
 }

@@ -7,7 +7,7 @@
 import { resolve } from "node:path";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
-import { CommandError, exitCode } from "../../../exit.ts";
+import { actionError, CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { stateDirectory } from "../../../current_project/stored_consent.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -83,11 +83,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
       await this.save();
       await startCleanupProcess(path, io);
     } catch (cause) {
-      throw new CommandError(
-        `${action}: the journal that allows a rollback after a crash cannot be set up: ${reasonOf(cause)}`,
-        exitCode.failed,
-        { cause },
-      );
+      const reason = `the journal that allows a rollback after a crash cannot be set up: ${reasonOf(cause)}`;
+      throw actionError(action, reason, { cause });
     }
     await io.err(`if this terminal disconnects, you can read the result in ${path}.log\n`);
   }

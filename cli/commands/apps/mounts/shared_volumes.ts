@@ -12,7 +12,7 @@ import type { ManagedDirectory } from "../../../../agent/node/root_access.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { CommandError } from "../../../exit.ts";
+import { actionError, CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
@@ -130,11 +130,7 @@ export async function requireNoSharers(
     const joint = except && user.sourceRequest!.replica
       ? `, or add "${commandLine`--with ${name}`}" to migrate both`
       : "";
-    throw new CommandError(
-      printable(
-        `${action}: ${name} would lose the volume ${volume}; first run "${commandLine`hypercore stop ${name}`}"${joint}`,
-        Infinity,
-      ),
-    );
+    const remedy = `first run "${commandLine`hypercore stop ${name}`}"${joint}`;
+    throw actionError(action, printable(`${name} would lose the volume ${volume}; ${remedy}`, Infinity));
   }
 }

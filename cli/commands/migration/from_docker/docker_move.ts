@@ -5,7 +5,7 @@
 
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
-import { CommandError } from "../../../exit.ts";
+import { actionError, CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../../apps/data/managed_directories.ts";
@@ -67,12 +67,10 @@ export async function stopDocker(
   all: readonly (MigrationContext & Attempt)[],
   { interrupt, afterDowntime }: { interrupt: Interrupt; afterDowntime: AsyncDisposableStack },
 ): Promise<void> {
-  const failure = (moving: MigrationContext) => ({ message }: Error): never => {
+  const failure = (moving: MigrationContext) => (error: Error): never => {
     const action = actionOf(moving);
-    throw interrupt.error(
-      action,
-      () => new CommandError(message.startsWith(action) ? message : `${action}: ${message}`),
-    );
+    const isNamed = error instanceof CommandError && error.subject === action;
+    throw interrupt.error(action, () => actionError(action, isNamed ? error.reason : error.message));
   };
   const checked = [];
   for (const moving of all) {

@@ -9,7 +9,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
-import { CommandError, UsageError } from "../../../exit.ts";
+import { actionError, CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, ProjectSource } from "../../apps/deployment/deployment.ts";
@@ -243,10 +243,9 @@ export function sourceOf(
       )
   );
   if (file.length === 0 || dirname(file[0]) !== cwd || ![...file, ...envFile].every(existsSync)) {
-    throw new CommandError(printable(
-      `${action}: the containers of ${name} do not record where its Compose files are; run "docker compose up -d --force-recreate" in its project directory`,
-      Infinity,
-    ));
+    const reason =
+      `the containers of ${name} do not record where its Compose files are; run "docker compose up -d --force-recreate" in its project directory`;
+    throw actionError(action, printable(reason, Infinity));
   }
   const running = containers.filter(({ State }) => State.Running);
   // This is not the project in the working directory. Clear the command-line flags that name paths and

@@ -12,7 +12,7 @@ import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/v
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
-import { CommandError } from "../../../exit.ts";
+import { actionError, CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { VolumeSelection } from "../../apps/deployment/changes.ts";
@@ -79,8 +79,9 @@ export async function refuseIfPresent(
 ): Promise<string[]> {
   const { name, services } = application;
   if (await findApplication(api, name) !== undefined) {
-    throw new CommandError(
-      `${action}: it is already deployed in the cluster, and its data may be newer than Docker's; deploy without --from-docker, ` +
+    throw actionError(
+      action,
+      `it is already deployed in the cluster, and its data may be newer than Docker's; deploy without --from-docker, ` +
         `or first delete it and that data with "${commandLine`hypercore down ${name} --volumes`}"`,
     );
   }
@@ -90,8 +91,9 @@ export async function refuseIfPresent(
     !services.some(({ externalVolumes }) => externalVolumes.includes(volume))
   );
   if (own.length === 0) return present;
-  throw new CommandError(
-    `${action}: the cluster has ${own.length > 1 ? "its volumes" : "its volume"} ${
+  throw actionError(
+    action,
+    `the cluster has ${own.length > 1 ? "its volumes" : "its volume"} ${
       own.join(", ")
     } already, whose data may be ` +
       'newer than Docker\'s; deploy without --from-docker, or first delete that data with "hypercore volume remove"',

@@ -20,7 +20,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
-import { CommandError, exitCode, UsageError } from "../../../exit.ts";
+import { actionError, CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
@@ -97,9 +97,9 @@ export async function toDocker(
   const api = connectApi(options, io);
   const fail = (error: Error): never => {
     if (error instanceof ConnectError) throw apiError(action, api, error);
-    throw error.message.startsWith(action)
+    throw error instanceof CommandError && error.subject === action
       ? error
-      : new CommandError(`${action}: ${printable(error.message, Infinity)}`);
+      : actionError(action, printable(error.message, Infinity));
   };
   const plans = await selectProjects(project, { options, action, api, io, journal }).then(planProjects).catch(
     fail,
