@@ -388,6 +388,16 @@ Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () 
   assert.deepEqual(wrong.map(({ path }) => path), []);
 });
 
+Deno.test('code takes the parts of an error from its fields, and does not search for "Cannot"', () => {
+  const search = /\/\^(\(|\.\*)?Cannot |\.(startsWith|includes|indexOf|replace|split)\(["'`]Cannot /;
+  const found = code.filter(({ text }) => search.test(withoutComments(text)));
+  // These read texts that have no fields: stored notes, and messages that an agent has sent whole.
+  assert.deepEqual(found.map(({ path }) => path), [
+    "agent/cluster/state/scoped_events.ts",
+    "runtime/lib/errors.ts",
+  ]);
+});
+
 Deno.test("commands read the files of a project only through openPath", () => {
   const ways = [
     /\bDeno\.(open|copyFile)|\.read(Text)?File(Sync)?\b|\} = Deno;|\bopenWithoutLinks\b/,

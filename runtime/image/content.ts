@@ -13,6 +13,7 @@ import { inBlocks } from "./blocks.ts";
 import { acceptsFiles, blobPath, contentRoot, ingestPath, keepIfIntact } from "./content_files.ts";
 import { type BlobSource, IngestFile } from "./ingest_file.ts";
 import type { Wait } from "./retry.ts";
+import { tagOf } from "../lib/error_tags.ts";
 
 /**
  * Minimum size in bytes for writing a blob directly to containerd's ingest file. Smaller blobs are written through containerd's
@@ -355,10 +356,11 @@ async function abandon(client: ContainerdClient, ref: string, because: unknown):
 }
 
 /**
- * Reports whether a write failed because another client is writing the same blob. Checks the error's message, because containerd
+ * Reports whether a write failed because another client is writing the same blob. Checks containerd's message, because containerd
  * has no specific error code for this.
  */
 function isLocked(error: unknown): boolean {
+  if (tagOf(error) === "blob-locked") return true;
   for (let e = error; e instanceof Error; e = e.cause) if (/\blocked\b/.test(e.message)) return true;
   return false;
 }

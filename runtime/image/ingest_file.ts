@@ -38,10 +38,8 @@ export class IngestFile implements Disposable {
    */
   async complete({ size, source, onOffset }: BlobSource): Promise<boolean> {
     if (!this.#file.tryLockSync(true)) {
-      throw new RuntimeError("unavailable", {
-        action: `store content "${this.#name}"`,
-        reason: "its file is locked",
-      });
+      const parts = { action: `store content "${this.#name}"`, reason: "its file is locked" };
+      throw new RuntimeError("unavailable", parts, { tag: "blob-locked" });
     }
     let offset = this.#file.seekSync(0, Deno.SeekMode.End);
     // If another pull has already committed the blob, the file is renamed, and must not be written to.

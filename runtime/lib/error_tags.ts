@@ -38,6 +38,8 @@ const TAGS = [
   "unplaced",
   /** A running call has ended because its token or login is no longer valid. */
   "access-lost",
+  /** Another pull is writing the same blob. */
+  "blob-locked",
 ] as const;
 
 export type ErrorTag = typeof TAGS[number];
