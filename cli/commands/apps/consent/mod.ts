@@ -6,7 +6,7 @@
  */
 
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { actionError, CommandError, UsageError } from "../../../exit.ts";
+import { actionError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import type { ConsentOptions } from "../../../options/mod.ts";

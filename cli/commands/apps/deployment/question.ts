@@ -1,4 +1,4 @@
-import { actionError, CommandError, UsageError } from "../../../exit.ts";
+import { actionError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines, printable } from "../../../output/mod.ts";

@@ -12,7 +12,7 @@ import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/v
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
-import { actionError, CommandError } from "../../../exit.ts";
+import { actionError } from "../../../exit.ts";
 import { isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { VolumeSelection } from "../../apps/deployment/changes.ts";
