@@ -91,7 +91,7 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   retire(id: string, options?: { signal?: AbortSignal }): Promise<void>;
   /**
-   * Stops a container (stop signal, SIGKILL after `graceMs`) and removes everything except its log, which is kept within the limits of `log_retention.ts`.
+   * Stops a container (stop signal, SIGKILL after `graceMs`) and removes everything except its log, which is kept within the limits of `io/log_retention.ts`.
    * Idempotent, also for partially created containers. With the label {@linkcode KEEP_DISK_LABEL}, the writable layer is kept
    * for {@linkcode KEPT_DISK_MS}.
    */

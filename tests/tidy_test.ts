@@ -23,6 +23,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/probe/machine_ports.ts",
     "runtime/machine/host_leftovers.ts",
     "runtime/machine/host_packages.ts",
+    "runtime/contract/runtimes.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",
     "runtime/volumes/generated_names.ts",
