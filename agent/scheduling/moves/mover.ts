@@ -500,7 +500,8 @@ class GroupMove {
   }
 }
 
-function failedStep(id: string, error: unknown): MoveStep {
+/** Returns the step that reports why the workload `id` was not moved. */
+export function failedStep(id: string, error: unknown): MoveStep {
   const isRefusal = error instanceof RuntimeError && error.action === moveAction(id);
   return { id, step: "failed", detail: reasonOf(error), ...isRefusal && { reason: error.reason } };
 }

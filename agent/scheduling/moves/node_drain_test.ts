@@ -5,8 +5,9 @@ import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { StoredDrain } from "../../cluster/state/durable.ts";
 import { PendingMoves } from "../placement/pending_moves.ts";
-import type { MoveStep } from "./mover.ts";
+import { failedStep, type MoveStep } from "./mover.ts";
 import { DRAIN_RETRY, MAX_FAILED_STARTS, NodeDrain, type NodeDrainOptions } from "./node_drain.ts";
+import { refusal } from "./cluster_moves.ts";
 
 const { signal } = new AbortController();
 const HOUR_MS = 3_600_000;
@@ -38,7 +39,9 @@ function scene(steps: string[], stored?: StoredDrain) {
         for (const step of node.steps) {
           await sleep(STEP_MS, signal as AbortSignal);
           if (step === "moved") node.ids = [];
-          yield { id: "web", step, detail: step === "failed" ? 'Cannot move workload "web": no node' : "" };
+          yield step === "failed"
+            ? failedStep("web", refusal("web", "exhausted", "no node"))
+            : { id: "web", step };
         }
       },
     },
