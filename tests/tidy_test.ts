@@ -393,7 +393,7 @@ Deno.test('code takes the parts of an error from its fields, and does not search
   const search = /\/\^(\(|\.\*)?Cannot |\.(startsWith|includes|indexOf|replace|split)\(["'`]Cannot /;
   const found = code.filter(({ text }) => search.test(withoutComments(text)));
   // These read texts that have no fields: stored notes, and messages that an agent has sent whole.
-  assert.deepEqual(found.map(({ path }) => path), [
+  assert.deepEqual(found.map(({ path }) => path).sort(), [
     "agent/cluster/state/scoped_events.ts",
     "runtime/lib/errors.ts",
   ]);
