@@ -1,5 +1,6 @@
 import type { OpenCalls } from "./open_calls.ts";
 import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
+import { TokenBuckets } from "../../runtime/lib/token_buckets.ts";
 
 /**
  * Maximum size of a request message, in bytes. Large enough for an image chunk, and for a spawn request with
@@ -36,8 +37,8 @@ export const MAX_OPEN_CALLS = 192;
 
 /** Limits the calls of each API token on this node. The token in the data directory has no limits. */
 export class CallLimits {
-  readonly #all = new Buckets(MAX_CALL_BURST, MAX_CALL_RATE);
-  readonly #recorded = new Buckets(MAX_RECORDED_BURST, MAX_RECORDED_RATE);
+  readonly #all = new TokenBuckets(MAX_CALL_BURST, MAX_CALL_RATE);
+  readonly #recorded = new TokenBuckets(MAX_RECORDED_BURST, MAX_RECORDED_RATE);
   readonly #open: Pick<OpenCalls, "countOf">;
   readonly #nowMs: () => number;
 
@@ -65,28 +66,5 @@ export class CallLimits {
     if (isRecorded && !this.#recorded.take(name, this.#nowMs())) {
       return refusal(`makes more than ${MAX_RECORDED_RATE * 60} changes per minute`);
     }
-  }
-}
-
-/** Rate limiter with a separate token bucket for each API token's name. */
-class Buckets {
-  /**
-   * For each name, the time at which its token bucket will be full again, in milliseconds. Full buckets are
-   * removed when a new bucket is added.
-   */
-  readonly #fullAtMs = new Map<string, number>();
-
-  constructor(private readonly size: number, private readonly perSecond: number) {}
-
-  /** Takes one token from the named bucket. Returns false if the bucket is empty. */
-  take(name: string, nowMs: number): boolean {
-    if (!this.#fullAtMs.has(name)) {
-      for (const [other, atMs] of this.#fullAtMs) if (atMs <= nowMs) this.#fullAtMs.delete(other);
-    }
-    const refillMs = 1_000 / this.perSecond;
-    const fullAtMs = Math.max(this.#fullAtMs.get(name) ?? nowMs, nowMs) + refillMs;
-    if (fullAtMs - nowMs > this.size * refillMs) return false;
-    this.#fullAtMs.set(name, fullAtMs);
-    return true;
   }
 }

@@ -3,7 +3,14 @@ import { sleep } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
 import { cString, libc } from "../../runtime/deno/c_library.ts";
 import { isDiskFull } from "../../runtime/lib/errors.ts";
-import { isDirectory, isUnusedDirectory, makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
+import {
+  exists,
+  ignoreMissing,
+  isDirectory,
+  isUnusedDirectory,
+  makeDirectory,
+  overwriteFile,
+} from "../../runtime/lib/files.ts";
 import { checkDataFormat, readDataFormat } from "./data_format.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
@@ -66,7 +73,7 @@ export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);
   // Lock the containerd namespace too, unless the socket's directory does not exist. In that case the agent
   // starts a private containerd in its data directory, which is already locked.
-  if (exists(dirname(containerdSocket))) {
+  if (await exists(dirname(containerdSocket))) {
     const what = `use the namespace "${containerdNamespace}" of containerd at "${containerdSocket}"`;
     await lock(stack, `${containerdSocket}.${containerdNamespace}.lock`, what);
   }
@@ -76,11 +83,14 @@ export async function lockAgent(config: LockedPaths): Promise<Disposable> {
 /** Returns the pid of the agent that uses a state directory, or undefined if no agent is running. */
 export function runningAgent(stateDir: string): number | undefined {
   const path = `${stateDir}/${LOCK_FILE}`;
-  if (!exists(path)) return undefined;
-  // Test the lock instead of the pid. The file keeps the pid of an agent that has exited, and another process
-  // may have that pid by now.
-  using file = Deno.openSync(path);
-  return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
+  try {
+    // Test the lock instead of the pid. The file keeps the pid of an agent that has exited, and another process
+    // may have that pid by now.
+    using file = Deno.openSync(path);
+    return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
+  } catch (error) {
+    return ignoreMissing(error);
+  }
 }
 
 /**
@@ -88,7 +98,7 @@ export function runningAgent(stateDir: string): number | undefined {
  * which the agent would delete.
  */
 async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_DIRECTORIES): Promise<void> {
-  if (exists(`${dir}/${LOCK_FILE}`)) return;
+  if (await exists(`${dir}/${LOCK_FILE}`)) return;
   for (const directory of SWEPT_DIRECTORIES[kind]) {
     if (!await isDirectory(`${dir}/${directory}`) || await isUnusedDirectory(`${dir}/${directory}`)) continue;
     throw new Error(
@@ -113,7 +123,7 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
   stack.defer(() => libc.close(fd));
   for (let waitedMs = 0; libc.flock(fd, LOCK_EX | LOCK_NB) !== 0; waitedMs += RETRY_MS) {
     const pid = Deno.readTextFileSync(path).trim();
-    if (waitedMs >= ORPHANED_LOCK_MS || exists(`/proc/${Number(pid)}`)) {
+    if (waitedMs >= ORPHANED_LOCK_MS || await exists(`/proc/${Number(pid)}`)) {
       throw new Error(`Cannot ${action}: an agent is already running (pid ${pid || "unknown"})`);
     }
     await sleep(RETRY_MS);
@@ -121,14 +131,4 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
   await overwriteFile(path, `${Deno.pid}\n`).catch((error) => {
     if (!isDiskFull(error)) throw error; // On a full disk, the pid cannot be written, but the lock still works.
   });
-}
-
-function exists(path: string): boolean {
-  try {
-    Deno.statSync(path);
-    return true;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return false;
-    throw error;
-  }
 }

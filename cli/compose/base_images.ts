@@ -1,9 +1,9 @@
-import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import type { ReadService } from "./dependencies.ts";
 import { readDockerfiles } from "./build.ts";
 import type { AccessCollector } from "./external_access.ts";
 import type { ImageBuild } from "./types.ts";
 import { entryOf, textOf } from "./value.ts";
+import { parseImageName } from "../../runtime/image/reference.ts";
 
 /** Captures the parts of a Dockerfile that may name an image: the values of FROM, ARG and `--from`. */
 const BASE = /(?:^[ \t]*FROM\s+(?:--\S+\s+)*|^[ \t]*ARG\s+\w+=|--from=)(\S+)/gim;

@@ -8,7 +8,6 @@
 import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/storage/images/built_images.ts";
-import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../output/mod.ts";
 import { serviceNameOf } from "../parse/values.ts";
@@ -31,6 +30,7 @@ import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
 import { activeProfiles, isActive, orphanSetting, readModel } from "./outline.ts";
 import { entriesOf, entryOf, invalid, type Mapping, plain, textsOf, type Value } from "./value.ts";
 import { shareCopies } from "./volume_copies.ts";
+import { parseImageName } from "../../runtime/image/reference.ts";
 
 /**
  * Reads the Compose files of an application and the files to which they refer. Throws {@linkcode UsageError} with file, line,

@@ -12,6 +12,7 @@ import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Project, ProjectFileSchema, ProjectSchema } from "../../proto/gen/hypercore/v1/project_pb.ts";
 import type { AccessCollector, ReadFile } from "./external_access.ts";
 import type { ComposeInput, ImageBuild, LocalMount } from "./types.ts";
+import { isFile } from "../../runtime/lib/programs.ts";
 
 /**
  * Maximum total size of a stored project's files, in bytes. Leaves space for the paths. Beyond the limit, the
@@ -97,12 +98,4 @@ function addMounts(project: Project, { services, localMounts }: Parts): void {
 
 function pathIn(directory: string, path: string): string {
   return isWithin(path, directory) ? relative(directory, path) || "." : path;
-}
-
-function isFile(path: string): boolean {
-  try {
-    return Deno.statSync(path).isFile;
-  } catch {
-    return false; // The file is missing or cannot be accessed, for example because it is in a volume that is unavailable.
-  }
 }

@@ -1,8 +1,9 @@
+import { crc32 } from "node:zlib";
 import type { Random } from "../random.ts";
 import type { AliveCache } from "./alive_cache.ts";
 import { Compressor } from "./compress.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
-import { crc32, sameBytes } from "./text.ts";
+import { sameBytes } from "./text.ts";
 import { DecodeError } from "./error.ts";
 import { ENCRYPTION_OVERHEAD, type Keyring } from "./keyring.ts";
 import { encodeLabelHeader, labelHeaderLength } from "./label.ts";
@@ -96,7 +97,9 @@ export class PacketCodec {
     let start = 0;
     if (message.length >= CRC_HEAD && message[0] === MessageType.hasCrc) {
       const stated = ((message[1] << 24) | (message[2] << 16) | (message[3] << 8) | message[4]) >>> 0;
-      if (crc32(message, CRC_HEAD) !== stated) throw new DecodeError("packet", "the checksum is wrong");
+      if (crc32(message.subarray(CRC_HEAD)) !== stated) {
+        throw new DecodeError("packet", "the checksum is wrong");
+      }
       start = CRC_HEAD;
     }
     this.#dispatch(message, start, message.length, {

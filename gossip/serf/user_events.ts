@@ -1,4 +1,5 @@
-import { crc32, equalBytes, hashBytes, NO_BYTES, sameBytes, utf8 } from "../codec/text.ts";
+import { crc32 } from "node:zlib";
+import { equalBytes, hashBytes, NO_BYTES, sameBytes, utf8 } from "../codec/text.ts";
 import type { MsgpackReader } from "../codec/msgpack_reader.ts";
 import { decodeUserEvent, type UserEventMessage } from "../codec/serf_messages.ts";
 import { encodeSlot, type EventSlot, type KnownSlots } from "../codec/serf_push_pull.ts";

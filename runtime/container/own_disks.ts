@@ -13,7 +13,7 @@ import {
 } from "../kernel/disk_level.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
-import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
+import { allocateFile, directories, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
@@ -98,7 +98,7 @@ export class OwnDisks {
     }
     const dir = this.#path(id);
     if (!this.#isMounted(id)) await mount(`${top}/${DISK_IMAGE}`, dir);
-    for (const path of sparePaths(dir)) await removeIfThere(path);
+    for (const path of sparePaths(dir)) await Deno.remove(path).catch(ignoreMissing);
     if (!existsSync(`${dir}/layer`)) {
       await makeLayer(dir, { top, isTopVisible: snapshot[0].type !== "overlay" });
     }
@@ -175,7 +175,7 @@ export class OwnDisks {
     if (!existsSync(this.#path(id))) return;
     // Run umount(8) instead of making the system call, which blocks until all data is written.
     while (this.#isMounted(id)) await run("umount", "--lazy", "--", this.#path(id));
-    await removeIfThere(this.#path(id));
+    await Deno.remove(this.#path(id)).catch(ignoreMissing);
   }
 
   /**
@@ -184,7 +184,7 @@ export class OwnDisks {
    */
   async deleteImage(snapshot: readonly Mount[]): Promise<void> {
     const [top] = snapshotLayers(snapshot) ?? [];
-    if (top !== undefined) await removeIfThere(`${top}/${DISK_IMAGE}`);
+    if (top !== undefined) await Deno.remove(`${top}/${DISK_IMAGE}`).catch(ignoreMissing);
   }
 
   /** Returns the ids of the containers whose file systems may be mounted. */
@@ -198,7 +198,7 @@ export class OwnDisks {
    */
   async #create(dir: string, bytes: number): Promise<void> {
     const draft = `${dir}/${DISK_IMAGE}.new`;
-    await removeIfThere(draft);
+    await Deno.remove(draft).catch(ignoreMissing);
     await this.#reclaim?.("layers", bytes);
     const { free, total } = await diskLevelOf(dir);
     const roomBytes = Math.max(0, free.bytes - this.#reserve * total.bytes);
@@ -220,7 +220,7 @@ export class OwnDisks {
       }
       await Deno.rename(draft, `${dir}/${DISK_IMAGE}`);
     } finally {
-      await removeIfThere(draft);
+      await Deno.remove(draft).catch(ignoreMissing);
     }
     await syncDirectory(dir);
   }
@@ -275,7 +275,7 @@ async function mount(image: string, dir: string): Promise<void> {
  */
 async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTopVisible: boolean }) {
   const draft = `${dir}/layer.new`;
-  await removeIfThere(draft, { recursive: true });
+  await removeAll(draft);
   for (const name of ["fs", "work"]) await Deno.mkdir(`${draft}/${name}`, { recursive: true, mode: 0o700 });
   const { uid, gid, mode } = await Deno.stat(top);
   await Deno.chown(`${draft}/fs`, uid, gid);
@@ -293,19 +293,11 @@ async function makeLayer(dir: string, { top, isTopVisible }: { top: string; isTo
 async function dropPreallocations(dir: string): Promise<void> {
   const args = [`--length=${(await diskLevelOf(dir)).total.bytes}`, `${dir}/filler`];
   await runCommand({ program: "fallocate", args, timeoutMs: TIMEOUT_MS });
-  await removeIfThere(`${dir}/filler`);
+  await Deno.remove(`${dir}/filler`).catch(ignoreMissing);
 }
 
 function sparePaths(dir: string): string[] {
   return Array.from({ length: SPARE_FILES }, (_, index) => `${dir}/spare-${index}`);
-}
-
-async function removeIfThere(path: string, options?: Deno.RemoveOptions): Promise<void> {
-  try {
-    await Deno.remove(path, options);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
 }
 
 /**

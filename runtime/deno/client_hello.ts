@@ -5,6 +5,8 @@
  * @module
  */
 
+import { concatBytes, readExactly } from "../lib/streams.ts";
+
 /**
  * TLS constants: the record content type "handshake", the handshake message type "ClientHello", and the
  * extension type "server_name".
@@ -39,13 +41,13 @@ export async function readClientHello(conn: Pick<Deno.Conn, "read">): Promise<Cl
   let records: Uint8Array = new Uint8Array();
   let message = records;
   for (let count = 0; count < MAX_HELLO_RECORDS; count++) {
-    const head = await readExactly(conn, RECORD_HEAD_BYTES);
+    const head = await readExactly(conn, RECORD_HEAD_BYTES) ?? disconnected();
     const length = numberOf(head.subarray(3));
     if (head[0] !== HANDSHAKE) throw new NotTlsError("the client does not speak TLS");
     if (message.length + length > MAX_HELLO_BYTES) break;
-    const payload = await readExactly(conn, length);
-    records = concat(records, concat(head, payload));
-    message = concat(message, payload);
+    const payload = await readExactly(conn, length) ?? disconnected();
+    records = concatBytes([records, head, payload]);
+    message = concatBytes([message, payload]);
     const total = MESSAGE_HEAD_BYTES + numberOf(message.subarray(1, MESSAGE_HEAD_BYTES));
     if (message.length >= total) return { serverName: serverNameOf(message), records };
   }
@@ -101,21 +103,6 @@ function numberOf(bigEndian: Uint8Array): number {
   return bigEndian.reduce((sum, byte) => sum * 256 + byte, 0);
 }
 
-function concat(first: Uint8Array, second: Uint8Array): Uint8Array {
-  const both = new Uint8Array(first.length + second.length);
-  both.set(first);
-  both.set(second, first.length);
-  return both;
-}
-
-async function readExactly(conn: Pick<Deno.Conn, "read">, count: number): Promise<Uint8Array> {
-  const bytes = new Uint8Array(count);
-  for (let filled = 0; filled < count;) {
-    const added = await conn.read(bytes.subarray(filled));
-    if (added === null) {
-      throw new Deno.errors.UnexpectedEof("the client disconnected during the TLS handshake");
-    }
-    filled += added;
-  }
-  return bytes;
+function disconnected(): never {
+  throw new Deno.errors.UnexpectedEof("the client disconnected during the TLS handshake");
 }

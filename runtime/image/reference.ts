@@ -149,3 +149,12 @@ export function parseRegistry(text: string): string {
 export function isBuilt(reference: string): boolean {
   return reference.startsWith(`${BUILT_REGISTRY}/`);
 }
+
+/** Parses an image reference. Returns undefined if it is invalid. */
+export function parseImageName(text: string): Reference | undefined {
+  try {
+    return parseReference(text);
+  } catch {
+    return undefined;
+  }
+}

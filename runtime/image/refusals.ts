@@ -4,10 +4,11 @@
  * @module
  */
 import { RuntimeError } from "../lib/errors.ts";
+import { parseRetryAfter } from "../lib/retry.ts";
 import type { Authorization } from "./auth.ts";
 import { explanationOf } from "./explanation.ts";
 import type { Reference } from "./reference.ts";
-import { parseRetryAfter, TransientError } from "./retry.ts";
+import { TransientError } from "./retry.ts";
 
 /**
  * Returns a retryable error if a response's status indicates an overload or an outage. That includes the

@@ -50,14 +50,6 @@ export function retryDelayMs(failures: number, random: number, afterMs = 0): num
   return Math.max(backoff, Math.min(afterMs, MAX_RETRY_AFTER_MS));
 }
 
-/** Parses `Retry-After` to milliseconds (RFC 9110 §10.2.3): seconds or a date. */
-export function parseRetryAfter(value: string | null, nowMs: number): number | undefined {
-  if (value === null) return undefined;
-  if (/^\d{1,9}$/.test(value.trim())) return Number(value.trim()) * 1000;
-  const at = Date.parse(value);
-  return Number.isNaN(at) ? undefined : Math.max(0, at - nowMs);
-}
-
 /**
  * Calls `attempt` up to {@linkcode MAX_ATTEMPTS} times while it throws a {@linkcode TransientError}. Then
  * throws `unavailable` with the last error.

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { sleep } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { MAX_ATTEMPTS, parseRetryAfter, retryDelayMs, TransientError, withRetries } from "./retry.ts";
+import { parseRetryAfter } from "../lib/retry.ts";
+import { MAX_ATTEMPTS, retryDelayMs, TransientError, withRetries } from "./retry.ts";
 
 Deno.test("the backoff doubles up to its limit, with jitter", () => {
   assert.deepEqual([1, 2, 3, 4, 7, 50].map((n) => retryDelayMs(n, 0)), [250, 500, 1000, 2000, 15000, 15000]);

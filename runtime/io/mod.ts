@@ -18,6 +18,7 @@ import type {
 import { RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
+import { removeAll } from "../lib/files.ts";
 import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
 import type { ExecTarget } from "./exec.ts";
@@ -468,9 +469,5 @@ function checkCount(value: number | undefined, name: string): void {
 }
 
 async function removeIfThere(path: string): Promise<void> {
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw errorFromIo(error, `remove "${path}"`);
-  }
+  await removeAll(path).catch((error) => Promise.reject(errorFromIo(error, `remove "${path}"`)));
 }

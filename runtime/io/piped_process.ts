@@ -1,5 +1,6 @@
 import type { ProcessSession, WindowSize } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { BoundedQueue } from "../lib/bounded_queue.ts";
 import type { FifoReader, FifoWriter } from "./fifo.ts";
 import { pause, type TaskProcess } from "./task_process.ts";
 
@@ -165,18 +166,9 @@ export interface OutputChunk {
 export const OUTPUT_HIGH_WATER_BYTES = 256 << 10;
 
 /** Queue of a process's output with backpressure, for one consumer and several producers. */
-export class OutputQueue implements AsyncIterable<OutputChunk> {
-  readonly #chunks: OutputChunk[] = [];
-  readonly #spaceWaiters = new Set<() => void>();
-  #dataWaiter: (() => void) | undefined;
-  #bytes = 0;
-  #closed = false;
-  #unbounded = false;
-  #error: unknown;
-
-  /** Number of queued bytes. */
-  get bytes(): number {
-    return this.#bytes;
+export class OutputQueue extends BoundedQueue<OutputChunk> {
+  constructor() {
+    super(OUTPUT_HIGH_WATER_BYTES + 1, ({ data }) => data.length);
   }
 
   /**
@@ -184,60 +176,7 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
    * `close` are dropped.
    */
   async push(chunk: OutputChunk): Promise<void> {
-    if (this.#closed) return;
-    this.#chunks.push(chunk);
-    this.#bytes += chunk.data.length;
-    this.#dataWaiter?.();
-    while (this.#bytes > OUTPUT_HIGH_WATER_BYTES && !this.#unbounded && !this.#closed) {
-      await new Promise<void>((resolve) => this.#spaceWaiters.add(resolve));
-    }
-  }
-
-  /**
-   * Disables backpressure, so that this output queue can grow without limit. Whoever writes to the queue must
-   * then limit the amount.
-   */
-  lift(): void {
-    this.#unbounded = true;
-    this.#wakeProducers();
-  }
-
-  /** Ends the queue; queued data can still be read. */
-  close(error?: unknown): void {
-    if (this.#closed) return;
-    this.#closed = true;
-    this.#error = error;
-    this.#dataWaiter?.();
-    this.#wakeProducers();
-  }
-
-  /** Drops the queued output chunks, and closes the queue. */
-  discard(): void {
-    this.#chunks.length = 0;
-    this.#bytes = 0;
-    this.close();
-  }
-
-  async *[Symbol.asyncIterator](): AsyncGenerator<OutputChunk> {
-    for (;;) {
-      const chunk = this.#chunks.shift();
-      if (chunk) {
-        this.#bytes -= chunk.data.length;
-        if (this.#bytes <= OUTPUT_HIGH_WATER_BYTES) this.#wakeProducers();
-        yield chunk;
-        continue;
-      }
-      if (this.#closed) {
-        if (this.#error !== undefined) throw this.#error;
-        return;
-      }
-      await new Promise<void>((resolve) => this.#dataWaiter = resolve);
-      this.#dataWaiter = undefined;
-    }
-  }
-
-  #wakeProducers(): void {
-    for (const wake of this.#spaceWaiters) wake();
-    this.#spaceWaiters.clear();
+    this.add(chunk);
+    while (this.isFull) await this.untilRoom();
   }
 }

@@ -125,7 +125,7 @@ Deno.test("a discarded output queue unblocks its producer, a failed one its cons
   const pushed = discarded.push({ stream: "stdout", data: new Uint8Array(OUTPUT_HIGH_WATER_BYTES + 1) });
   discarded.discard();
   await pushed;
-  assert.equal(discarded.bytes, 0);
+  assert.equal(discarded.size, 0);
   const broken = new OutputQueue();
   const next = broken[Symbol.asyncIterator]().next();
   broken.close(new Error("broke"));

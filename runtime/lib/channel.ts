@@ -1,4 +1,5 @@
 import { RuntimeError } from "./errors.ts";
+import { BoundedQueue } from "./bounded_queue.ts";
 
 /**
  * Maximum number of pending items in a {@linkcode Channel}. A reader that falls further behind is
@@ -10,53 +11,35 @@ export const MAX_CHANNEL_ITEMS = 8_192;
  * Bounded queue between a producer and one reader. A slow reader gets an error instead of blocking the
  * producer.
  */
-export class Channel<T> {
-  readonly #items: T[] = [];
+export class Channel<T> extends BoundedQueue<T> {
   readonly #what: string;
-  #end: { error?: unknown } | undefined;
-  #wake = () => {};
 
   /**
    * Creates a channel. `what` names its items, for the error that a reader gets if it falls too far behind.
    */
   constructor(what: string) {
+    super(MAX_CHANNEL_ITEMS);
     this.#what = what;
   }
 
   /** Adds an item. If the queue is full, ends the channel with an error for the reader, and returns false. */
   push(item: T): boolean {
-    if (this.#end !== undefined) return true;
-    if (this.#items.length >= MAX_CHANNEL_ITEMS) {
-      this.#items.length = 0;
-      this.end(new RuntimeError("exhausted", `Cannot follow ${this.#what}: the reader fell too far behind`));
-      return false;
+    if (!this.isFull) {
+      this.add(item);
+      return true;
     }
-    this.#items.push(item);
-    this.#wake();
-    return true;
+    this.discard(
+      new RuntimeError("exhausted", `Cannot follow ${this.#what}: the reader fell too far behind`),
+    );
+    return false;
   }
 
-  /** Closes the channel. The reader still receives pending items, then `error` if there is one. */
-  end(error?: unknown): void {
-    this.#end ??= { error };
-    this.#wake();
-  }
-
-  /** Yields items until the channel is closed or the signal aborts. Throws the error that was passed to {@linkcode end}, if any. */
+  /** Yields the items until the channel is closed or the signal aborts. Closes the channel when the reader stops. */
   async *read(signal: AbortSignal): AsyncGenerator<T> {
-    const onAbort = () => this.#wake();
-    signal.addEventListener("abort", onAbort);
     try {
-      while (!signal.aborted) {
-        const item = this.#items.shift();
-        if (item !== undefined) yield item;
-        else if (this.#end === undefined) await new Promise<void>((resolve) => this.#wake = resolve);
-        else if (this.#end.error !== undefined) throw this.#end.error;
-        else return;
-      }
+      yield* this[Symbol.asyncIterator](signal);
     } finally {
-      signal.removeEventListener("abort", onAbort);
-      this.end();
+      this.close();
     }
   }
 }

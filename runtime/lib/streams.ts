@@ -3,6 +3,20 @@ export async function writeAll(target: Pick<Deno.Conn, "write">, bytes: Uint8Arr
   for (let at = 0; at < bytes.length;) at += await target.write(at === 0 ? bytes : bytes.subarray(at));
 }
 
+/** Reads `length` bytes from a file or connection, and no more. Returns undefined if it ends first. */
+export async function readExactly(
+  source: Pick<Deno.Conn, "read">,
+  length: number,
+): Promise<Uint8Array<ArrayBuffer> | undefined> {
+  const bytes = new Uint8Array(length);
+  for (let at = 0; at < length;) {
+    const count = await source.read(bytes.subarray(at));
+    if (count === null) return undefined;
+    at += count;
+  }
+  return bytes;
+}
+
 /**
  * Yields the messages of a stream. If the stream fails, converts the error with `translate` and throws the
  * result.

@@ -57,7 +57,7 @@ export async function* withOomKills(
       }
       known = now;
     } catch (error) {
-      events.end(error);
+      events.close(error);
     }
   }, INTERVAL_MS);
   const closing = new AbortController();
@@ -79,7 +79,7 @@ export async function* withOomKills(
       events.push(event);
     }
   };
-  const copying = copy().then(() => events.end(), (error) => events.end(error));
+  const copying = copy().then(() => events.close(), (error) => events.close(error));
   try {
     yield* events.read(signal);
   } finally {

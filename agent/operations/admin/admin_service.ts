@@ -267,7 +267,7 @@ async function* query(
         event: { case: "answer", value: { from, payload: answer as Uint8Array<ArrayBuffer> } },
       }),
   });
-  asked.then(() => events.end(), (error) => events.end(error));
+  asked.then(() => events.close(), (error) => events.close(error));
   yield* events.read(signal);
 }
 

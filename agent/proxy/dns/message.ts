@@ -2,7 +2,7 @@
 import { Buffer } from "node:buffer";
 import { isIPv4 } from "node:net";
 import dnsPacket from "dns-packet";
-import { writeAll } from "../../../runtime/lib/streams.ts";
+import { readExactly, writeAll } from "../../../runtime/lib/streams.ts";
 
 /** Search domain for names of workloads. This top-level domain is reserved for private use. */
 export const SEARCH_DOMAIN = "internal";
@@ -179,17 +179,4 @@ export async function writeMessage(target: Pick<Deno.Conn, "write">, message: Ui
   framed.set([message.length >> 8, message.length & 255]);
   framed.set(message, 2);
   await writeAll(target, framed);
-}
-
-async function readExactly(
-  source: Pick<Deno.Conn, "read">,
-  length: number,
-): Promise<Uint8Array<ArrayBuffer> | undefined> {
-  const bytes = new Uint8Array(length);
-  for (let at = 0; at < length;) {
-    const count = await source.read(bytes.subarray(at));
-    if (count === null) return undefined;
-    at += count;
-  }
-  return bytes;
 }

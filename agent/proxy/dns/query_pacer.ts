@@ -1,3 +1,5 @@
+import { TokenBuckets, type TokenUse } from "../../../runtime/lib/token_buckets.ts";
+
 /**
  * Number of DNS queries per second that are answered for one container, counted in simple UDP queries.
  * Further queries are delayed. The rate is below the firewall's limit, `MAX_QUERY_PACKETS`.
@@ -20,39 +22,20 @@ const STEP_MS = 5;
  * dropped, because a dropped query makes the client wait for the resolver's timeout, which is five seconds in
  * glibc. Costs are measured in plain queries, and times are on a monotonic clock.
  */
-export class QueryPacer {
-  /**
-   * For each container, the time at which its token bucket will be full again, in milliseconds. Entries of
-   * full buckets are removed once a second.
-   */
-  readonly #fullAtMs = new Map<string, number>();
-  #sweptMs = 0;
+export class QueryPacer extends TokenBuckets {
+  constructor() {
+    super(MAX_QUERY_BURST, MAX_QUERY_RATE);
+  }
 
   /**
    * Charges a DNS query to the container's rate limit, and returns how long to delay the query, in
    * milliseconds. Returns undefined, and charges nothing, if the query must be dropped.
    */
-  admit(container: string, query: { cost: number; nowMs: number }): number | undefined {
-    const { cost, nowMs } = query;
-    const dueMs = (this.#fullAtMs.get(container) ?? nowMs) + refillMs(cost - MAX_QUERY_BURST);
+  admit(container: string, query: TokenUse): number | undefined {
+    const { nowMs } = query;
+    const dueMs = this.dueMs(container, query);
     if (dueMs - nowMs > MAX_QUERY_WAIT_MS) return undefined;
     this.charge(container, query);
     return dueMs <= nowMs ? 0 : Math.ceil(dueMs / STEP_MS) * STEP_MS - nowMs;
   }
-
-  /**
-   * Counts work that is already done against a container's DNS rate limit, which delays the container's later
-   * queries.
-   */
-  charge(container: string, { cost, nowMs }: { cost: number; nowMs: number }): void {
-    if (nowMs - this.#sweptMs >= 1_000) {
-      this.#sweptMs = nowMs;
-      for (const [other, atMs] of this.#fullAtMs) if (atMs <= nowMs) this.#fullAtMs.delete(other);
-    }
-    this.#fullAtMs.set(container, Math.max(this.#fullAtMs.get(container) ?? 0, nowMs) + refillMs(cost));
-  }
-}
-
-function refillMs(cost: number): number {
-  return 1_000 * cost / MAX_QUERY_RATE;
 }

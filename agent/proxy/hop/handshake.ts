@@ -5,7 +5,7 @@
  */
 
 import { nodeModule } from "../../../runtime/deno/modules.ts";
-import { writeAll } from "../../../runtime/lib/streams.ts";
+import { readExactly, writeAll } from "../../../runtime/lib/streams.ts";
 import type { HopCredentials } from "../types.ts";
 import { HOP_ALPN } from "./protocol.ts";
 
@@ -112,18 +112,8 @@ function writeFields(conn: Conn, fields: readonly Uint8Array[]): Promise<void> {
 
 /** Reads one length-prefixed field, without reading ahead. */
 async function readField(conn: Conn): Promise<Uint8Array> {
-  const [length] = await readExactly(conn, 1);
-  return readExactly(conn, length);
-}
-
-async function readExactly(conn: Conn, bytes: number): Promise<Uint8Array> {
-  const buffer = new Uint8Array(bytes);
-  for (let at = 0; at < bytes;) {
-    const count = await conn.read(buffer.subarray(at));
-    if (count === null) {
-      throw new Deno.errors.UnexpectedEof("the node closed the connection in the handshake");
-    }
-    at += count;
-  }
-  return buffer;
+  const length = await readExactly(conn, 1);
+  const field = length && await readExactly(conn, length[0]);
+  if (field !== undefined) return field;
+  throw new Deno.errors.UnexpectedEof("the node closed the connection in the handshake");
 }

@@ -1,5 +1,7 @@
 /** Constants and lookup tables for the bytes of HTTP/1.1 messages (RFC 9110 §5.6, RFC 9112). */
 
+import { concatBytes } from "../../../runtime/lib/streams.ts";
+
 export const CR = 13;
 export const LF = 10;
 export const SPACE = 32;
@@ -90,12 +92,5 @@ function table(member: (code: number) => boolean): Uint8Array {
 
 /** Concatenates byte arrays. A single one is returned without a copy. */
 export function joinBytes(parts: readonly Uint8Array[]): Uint8Array {
-  if (parts.length === 1) return parts[0];
-  const whole = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
-  let at = 0;
-  for (const part of parts) {
-    whole.set(part, at);
-    at += part.length;
-  }
-  return whole;
+  return parts.length === 1 ? parts[0] : concatBytes(parts);
 }

@@ -68,7 +68,7 @@ export class NodeDrain implements AsyncDisposable {
       new RuntimeError("unavailable", "Cannot follow the drain: the node's agent has stopped"),
     );
     await this.#running;
-    for (const client of this.#clients) client.end(this.#closing.signal.reason);
+    for (const client of this.#clients) client.close(this.#closing.signal.reason);
   }
 
   /**
@@ -103,7 +103,7 @@ export class NodeDrain implements AsyncDisposable {
       const clients = [...this.#clients];
       this.#clients.clear();
       const error = await this.#round(clients).then(() => undefined, (error) => this.#explain(error));
-      for (const client of clients) client.end(error);
+      for (const client of clients) client.close(error);
     }
   }
 

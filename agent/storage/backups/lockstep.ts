@@ -112,8 +112,8 @@ export async function* takePart(
   };
   work(await nextOf(received, signal), { barrier, signal }).then((last) => {
     reports.push({ ...create(JointReportSchema, last), isLast: true });
-    reports.end();
-  }, (error) => reports.end(error));
+    reports.close();
+  }, (error) => reports.close(error));
   yield* reports.read(signal);
 }
 

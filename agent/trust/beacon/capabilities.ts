@@ -1,5 +1,6 @@
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
 import { kvmProblem } from "../../../runtime/vm/host.ts";
+import { exists } from "../../../runtime/lib/files.ts";
 
 /** Properties of a machine from which the node's capabilities are derived. */
 export interface MachineInfo {
@@ -51,7 +52,7 @@ export async function detectCapabilities(engine: DetectingEngine): Promise<strin
     engine.runtimes().catch(() => []),
     engine.health().then((health) => health.version, () => undefined),
     kvmProblem().then((problem) => problem === undefined, () => false),
-    exists("/sys/fs/cgroup/cgroup.controllers"),
+    exists("/sys/fs/cgroup/cgroup.controllers").catch(() => false),
     findGpus(),
   ]);
   return capabilityList({
@@ -74,8 +75,8 @@ const GPU_MAKERS: Readonly<Record<string, string>> = {
 /** Detects GPUs by their device files: /dev/nvidia0, /dev/kfd, and the render nodes in /dev/dri. */
 async function findGpus(): Promise<string[]> {
   const makers = new Set<string>();
-  if (await exists("/dev/nvidia0")) makers.add("nvidia");
-  if (await exists("/dev/kfd")) makers.add("amd");
+  if (await exists("/dev/nvidia0").catch(() => false)) makers.add("nvidia");
+  if (await exists("/dev/kfd").catch(() => false)) makers.add("amd");
   try {
     for await (const { name } of Deno.readDir("/dev/dri")) {
       if (!/^renderD[0-9]+$/.test(name)) continue;
@@ -87,8 +88,4 @@ async function findGpus(): Promise<string[]> {
     // No such directory: no GPU driver is loaded.
   }
   return [...makers].sort();
-}
-
-async function exists(path: string): Promise<boolean> {
-  return await Deno.stat(path).then(() => true, () => false);
 }

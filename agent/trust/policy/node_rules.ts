@@ -1,7 +1,8 @@
 import type { Candidate, PlacedWorkload, PlacementRequest } from "./candidates.ts";
-import { anyOf, glob, imagePattern, parseImageName } from "./pattern.ts";
+import { anyOf, glob, imagePattern } from "./pattern.ts";
 import { type Finding, requiresVm } from "./permission.ts";
 import type { NodeRules, Policy, Selector, TagRule } from "./policy.ts";
+import { parseImageName } from "../../../runtime/image/reference.ts";
 
 /**
  * Checks whether a node complies with a rule of a placement policy. Returns the violation, or undefined if

@@ -1,3 +1,4 @@
+import leven from "leven";
 import { Ajv, type ErrorObject, type ValidateFunction } from "ajv";
 import { type LineError, rejectUndecoded } from "../../../runtime/lib/text_files/decode.ts";
 import schema from "../../../docs/policy.schema.json" with { type: "json" };
@@ -147,21 +148,9 @@ function nearest(key: string, within: unknown): string | undefined {
     (within as { properties?: Record<string, unknown> } | undefined)?.properties ?? {},
   );
   if (key.length > 64) return undefined;
-  const [best] = known.map((candidate) => ({ candidate, distance: editDistance(key, candidate) }))
+  const [best] = known.map((candidate) => ({ candidate, distance: leven(key, candidate) }))
     .sort((a, b) => a.distance - b.distance);
   return best !== undefined && best.distance <= 2 ? best.candidate : undefined;
-}
-
-function editDistance(a: string, b: string): number {
-  let row = Array.from({ length: b.length + 1 }, (_, index) => index);
-  for (let i = 1; i <= a.length; i++) {
-    const next = [i];
-    for (let j = 1; j <= b.length; j++) {
-      next[j] = Math.min(row[j] + 1, next[j - 1] + 1, row[j - 1] + (a[i - 1] === b[j - 1] ? 0 : 1));
-    }
-    row = next;
-  }
-  return row[b.length];
 }
 
 /** Deduplicates problems, sorts them by position, and returns the first {@linkcode MAX_PROBLEMS}. */

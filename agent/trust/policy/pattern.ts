@@ -1,4 +1,5 @@
-import { parseReference, type Reference, repositoryOf } from "../../../runtime/image/reference.ts";
+import { RE2JS } from "re2js";
+import { type Reference, repositoryOf } from "../../../runtime/image/reference.ts";
 
 /** Compiled pattern: reports whether a text matches. */
 export type Match = (text: string) => boolean;
@@ -29,48 +30,17 @@ export function glob(pattern: string): Match {
 /** Compiles a pattern in which `*` matches any text without `/`, and `**` any text. */
 export function pathGlob(pattern: string): Match {
   if (!pattern.includes("*")) return (text) => text === pattern;
-  const units = pattern.split(/(\*+)/).flatMap((part): (string | symbol)[] => {
-    if (part[0] !== "*") return part.split("");
-    return [part.length > 1 ? ANY : ANY_BUT_SLASH];
-  });
-  return places(units);
+  const source = pattern.split(/(\*+)/)
+    .map((part) => part[0] !== "*" ? RE2JS.quote(part) : part.length > 1 ? ".*" : "[^/]*").join("");
+  // A backtracking regular expression could take exponential time.
+  const expression = RE2JS.compile(source, RE2JS.DOTALL);
+  return (text) => expression.matches(text);
 }
 
 /** Combines patterns with a logical or. */
 export function anyOf(matches: readonly Match[]): Match {
   if (matches.length === 1) return matches[0];
   return (text) => matches.some((match) => match(text));
-}
-
-const ANY = Symbol("any text");
-const ANY_BUT_SLASH = Symbol("any text without a slash");
-
-/**
- * Compiles a pattern to a nondeterministic finite automaton (NFA). Matching takes O(pattern length × text length) time, whereas a
- * backtracking regular expression can take exponential time.
- */
-function places(units: readonly (string | symbol)[]): Match {
-  const end = units.length;
-  return (text) => {
-    let current = reach(new Set([0]));
-    for (let at = 0; at < text.length && current.size > 0; at++) {
-      const unit = text[at];
-      const next = new Set<number>();
-      for (const place of current) {
-        const expected = units[place];
-        if (expected === unit) next.add(place + 1);
-        else if (expected === ANY || (expected === ANY_BUT_SLASH && unit !== "/")) next.add(place);
-      }
-      current = reach(next);
-    }
-    return current.has(end);
-  };
-
-  /** Adds the states that are reachable without input (epsilon closure): a star also matches the empty text. */
-  function reach(found: Set<number>): Set<number> {
-    for (const place of found) if (typeof units[place] === "symbol") found.add(place + 1);
-    return found;
-  }
 }
 
 /** Alternative host names of Docker Hub, besides `docker.io`. */
@@ -83,15 +53,6 @@ export interface PatternOptions {
    * that restrict the matched images, so that a different spelling cannot evade the rule.
    */
   anySpelling?: boolean;
-}
-
-/** Parses an image reference. Returns undefined if it is invalid. */
-export function parseImageName(text: string): Reference | undefined {
-  try {
-    return parseReference(text);
-  } catch {
-    return undefined;
-  }
 }
 
 /**

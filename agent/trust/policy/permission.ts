@@ -1,11 +1,12 @@
 import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
 import type { SecurityOptions } from "../../../runtime/engine.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
+import { parseImageName } from "../../../runtime/image/reference.ts";
 import { addedCapabilities } from "../../../runtime/oci/capabilities.ts";
 import { formatPorts, includesPort, type PortRange } from "../../../runtime/contract/network_rules.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
-import { anyOf, glob, imagePattern, parseImageName, repositoryPattern } from "./pattern.ts";
+import { anyOf, glob, imagePattern, repositoryPattern } from "./pattern.ts";
 import type { Permissions, Policy, Quota } from "./policy.ts";
 
 /** A violated rule, with the reason for the violation. */

@@ -1,7 +1,8 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignatureResult, SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { parseImageName, repositoryPattern } from "./pattern.ts";
+import { parseImageName } from "../../../runtime/image/reference.ts";
+import { repositoryPattern } from "./pattern.ts";
 import type { PolicyObservation } from "./observation.ts";
 import type { Policy } from "./policy.ts";
 

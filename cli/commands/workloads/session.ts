@@ -1,5 +1,6 @@
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
+import { BoundedQueue } from "../../../runtime/lib/bounded_queue.ts";
 
 /** Message from the client of an exec or attach session, after the initial one. */
 export type SessionInput =
@@ -145,26 +146,19 @@ export const MAX_QUEUED_INPUTS = 64;
 const MAX_QUEUED_CHUNKS = 2;
 
 /** Bounded queue for the client's messages in an exec or attach session. Supports several producers and one consumer. */
-export class InputQueue<T> implements AsyncIterable<T> {
-  readonly #items: T[] = [];
+export class InputQueue<T> extends BoundedQueue<T> {
   /** Pending urgent messages by kind. At most one message of each kind is pending: a new one replaces it. */
   readonly #urgent = new Map<string, T>();
   readonly #read = Promise.withResolvers<void>();
-  #closed = false;
-  #wakeReader: () => void = () => {};
-  #wakeWriters: (() => void)[] = [];
 
-  constructor(private readonly maxItems = MAX_QUEUED_INPUTS) {}
+  constructor(maxItems = MAX_QUEUED_INPUTS) {
+    super(maxItems);
+  }
 
   /** Appends an item. Waits while the queue is full. Returns false if the queue is closed. */
   async push(item: T): Promise<boolean> {
-    while (!this.#closed && this.#items.length >= this.maxItems) {
-      await new Promise<void>((resolve) => this.#wakeWriters.push(resolve));
-    }
-    if (this.#closed) return false;
-    this.#items.push(item);
-    this.#wakeReader();
-    return true;
+    while (this.isFull) await this.untilRoom();
+    return this.add(item);
   }
 
   /**
@@ -172,10 +166,10 @@ export class InputQueue<T> implements AsyncIterable<T> {
    * window size, replaces it and returns true. Does nothing if the queue is closed.
    */
   urge(kind: string, item: T): boolean {
-    if (this.#closed) return false;
+    if (this.isClosed) return false;
     const isRepeated = this.#urgent.has(kind);
     this.#urgent.set(kind, item);
-    this.#wakeReader();
+    this.wakeReader();
     return isRepeated;
   }
 
@@ -184,35 +178,17 @@ export class InputQueue<T> implements AsyncIterable<T> {
     return this.#read.promise;
   }
 
-  /** Closes the queue: new items are refused, queued ones are still delivered. */
-  close(): void {
-    this.#closed = true;
+  override close(): void {
     this.#read.resolve();
-    this.#wakeReader();
-    this.#releaseWriters();
+    super.close();
   }
 
-  async *[Symbol.asyncIterator](): AsyncGenerator<T> {
+  protected override take(): T | undefined {
     this.#read.resolve();
-    while (true) {
-      const [urgent] = this.#urgent;
-      if (urgent !== undefined) {
-        this.#urgent.delete(urgent[0]);
-        yield urgent[1];
-      } else if (this.#items.length > 0) {
-        const item = this.#items.shift()!;
-        this.#releaseWriters();
-        yield item;
-      } else if (this.#closed) {
-        return;
-      } else {
-        await new Promise<void>((resolve) => this.#wakeReader = resolve);
-      }
-    }
-  }
-
-  #releaseWriters(): void {
-    for (const wake of this.#wakeWriters.splice(0)) wake();
+    const [urgent] = this.#urgent;
+    if (urgent === undefined) return super.take();
+    this.#urgent.delete(urgent[0]);
+    return urgent[1];
   }
 }
 

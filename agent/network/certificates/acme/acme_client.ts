@@ -1,5 +1,5 @@
 import { AbortScope } from "../../../../runtime/lib/async.ts";
-import { retry } from "../../../../runtime/lib/retry.ts";
+import { parseRetryAfter, retry } from "../../../../runtime/lib/retry.ts";
 import type { AccountKey, ExternalAccount } from "./account_key.ts";
 
 /** Timeout of a request, milliseconds. */
@@ -198,7 +198,8 @@ export class AcmeClient {
     }
     const nonce = response.headers.get("replay-nonce");
     if (nonce !== null && this.#nonces.length < MAX_NONCES) this.#nonces.push(nonce);
-    const retryAfterMs = parseRetryAfter(response.headers.get("retry-after"), this.#options.nowMs());
+    const askedMs = parseRetryAfter(response.headers.get("retry-after"), this.#options.nowMs());
+    const retryAfterMs = askedMs && Math.min(askedMs, MAX_RETRY_AFTER_MS);
     const isJson = /^application\/(\w+\+)?json\b/.test(response.headers.get("content-type") ?? "");
     let body: unknown = text;
     try {
@@ -220,13 +221,6 @@ export class AcmeClient {
 function httpsUrl(url: string): string {
   if (URL.parse(url)?.protocol === "https:") return url;
   throw new AcmeError(`the authority sent "${url.slice(0, 100)}" instead of an HTTPS URL`);
-}
-
-/** Parses a `Retry-After` header (RFC 9110 §10.2.3), a number of seconds or a date. Returns milliseconds. */
-function parseRetryAfter(value: string | null, nowMs: number): number | undefined {
-  if (value === null) return undefined;
-  const delayMs = /^\d+$/.test(value) ? Number(value) * 1000 : Date.parse(value) - nowMs;
-  return Number.isNaN(delayMs) ? undefined : Math.min(MAX_RETRY_AFTER_MS, Math.max(0, delayMs));
 }
 
 async function readText(response: Response): Promise<string> {

@@ -2,7 +2,6 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { parseImageName } from "../../../../agent/trust/policy/pattern.ts";
 import { type Api, apiError, connectApi } from "../../../client/mod.ts";
 import { readResolvedFile } from "../../../compose/resolved_file.ts";
 import { exitCode } from "../../../exit.ts";
@@ -13,6 +12,7 @@ import { readProject, selectServices } from "../project/read_project.ts";
 import { composeInput } from "../../../current_project/mod.ts";
 import { down } from "./stop.ts";
 import type { TargetOptions } from "./targets.ts";
+import { parseImageName } from "../../../../runtime/image/reference.ts";
 
 /**
  * Runs `hypercore down --rmi`, after which `up` builds or pulls the images again. `local` selects the images

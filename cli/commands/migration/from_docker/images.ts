@@ -4,7 +4,6 @@
  */
 
 import { ownerOfImage } from "../../../../agent/storage/images/built_images.ts";
-import { parseImageName } from "../../../../agent/trust/policy/pattern.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
@@ -15,6 +14,7 @@ import { pushImage, savedImage } from "../../images/send_images.ts";
 import type { DockerContainer, DockerEngine, DockerImage } from "../../apps/docker_engine/engine.ts";
 import { containersOf, type MigrationSource } from "./choices.ts";
 import { nameOf, serviceOf } from "../../apps/docker_engine/project.ts";
+import { parseImageName } from "../../../../runtime/image/reference.ts";
 
 /** A Docker image to import into the cluster, and the services that use it. */
 export interface TakenImage {

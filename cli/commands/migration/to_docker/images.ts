@@ -4,7 +4,6 @@
  */
 
 import { ConnectError } from "@connectrpc/connect";
-import { parseImageName } from "../../../../agent/trust/policy/pattern.ts";
 import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
@@ -17,6 +16,7 @@ import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
 import { variantOf } from "../../apps/docker_engine/versions.ts";
 import { confirmDespiteYes } from "../../apps/deployment/question.ts";
 import type { ReturningProject } from "./returning_project.ts";
+import { parseImageName } from "../../../../runtime/image/reference.ts";
 
 /**
  * An image name in Docker that must be pointed at a different image: either one that Docker has (`id`), or
