@@ -64,7 +64,7 @@ export class StoredDirectories {
   /**
    * Stores a pending value in an application's record of host directories. The value takes effect only once
    * `AppStore.putRecord` has made `revision` the desired revision. Afterwards, call
-   * {@linkcode put} with the same value, because nodes that run version 0.4.0 ignore pending values.
+   * {@linkcode put} with the same value.
    */
   async putPending(
     name: string,

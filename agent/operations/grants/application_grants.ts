@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type GrantUser, NodeGrantService } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
@@ -10,8 +9,9 @@ import {
   splitEntry,
   subjectOf,
 } from "../../../runtime/access/allowlist.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
+import { isUnimplemented } from "../../rpc/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
@@ -212,8 +212,7 @@ async function askNodes<T>(
 }
 
 function failureText(error: unknown): string {
-  const isOld = error instanceof RuntimeError && ConnectError.from(error.cause).code === Code.Unimplemented;
-  return isOld ? "it runs an earlier version, so upgrade it" : reasonOf(error);
+  return isUnimplemented(error) ? "it runs an earlier version, so upgrade it" : reasonOf(error);
 }
 
 /**

@@ -5,9 +5,9 @@
  *
  * @module
  */
-import { Code, ConnectError } from "@connectrpc/connect";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { isUnimplemented } from "../../rpc/errors.ts";
 import { MAX_HEARTBEAT_GAP_MS } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -62,7 +62,7 @@ async function isNeededBy(
     }
   } catch (error) {
     // An agent of version 0.5.0 drops a mirror only after its export has closed.
-    if (error instanceof RuntimeError && ConnectError.from(error.cause).code === Code.Unimplemented) {
+    if (isUnimplemented(error)) {
       return false;
     }
   }

@@ -1,6 +1,6 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { NodeProofService, ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isUnimplemented } from "../../rpc/errors.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -156,7 +156,7 @@ export class ProofCollector {
       const client = network.client(NodeProofService, node.id);
       return (await client.list(wanted, { signal, timeoutMs: EXPORT_MS })).workloadIds;
     } catch (error) {
-      if (error instanceof RuntimeError && ConnectError.from(error.cause).code === Code.Unimplemented) return;
+      if (isUnimplemented(error)) return;
       throw error;
     }
   }

@@ -91,7 +91,7 @@ export async function inspectReplicas(
   return found.filter((each) => each !== undefined);
 }
 
-/** Returns a replica's mounts whose source paths have been replaced. Nodes of version 0.4.0 report none. */
+/** Returns a replica's mounts whose source paths have been replaced. */
 export function staleMountsOf({ workload, replacedMounts }: InspectResponse): StaleMount[] {
   const { id, sourceRequest } = workload!;
   return replacedMounts.map((mount) => ({
