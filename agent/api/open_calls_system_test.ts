@@ -48,7 +48,9 @@ Deno.test("a stream is open until its client disconnects or loses its access", a
   const clients = await open();
   principalOf = () => assert.fail("the token's record is damaged");
   for (const client of clients) {
-    assert.match(new TextDecoder().decode((await client.output()).stdout), new RegExp(ACCESS_LOST));
+    const output = new TextDecoder().decode((await client.output()).stdout);
+    assert.match(output, new RegExp(ACCESS_LOST));
+    assert.match(output, /"hypercore-error-tag":\["access-lost"\]/);
   }
   await until("none is open", () => openCalls.countOf("ann") === 0);
 });
