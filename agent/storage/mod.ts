@@ -158,7 +158,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & ManagedDirectoriesOptions["apps"]
       & ShareImagesOptions["apps"]
       & ReadDirectoriesOptions["apps"]
-      & Pick<ClusterVolumesOptions, "coveredFolders">;
+      & { directories: { managed: ClusterVolumesOptions["coveredFolders"] } };
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later:

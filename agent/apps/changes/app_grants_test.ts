@@ -2,23 +2,24 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type AppFolders, AppFoldersSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { LOCAL } from "../../rpc/principal.ts";
 import { checkHostRole, needsAdmin } from "../../spec/host/host_privileges.ts";
-import { changeGrants, MAX_GRANTS } from "./app_grants.ts";
+import { changeGrants, type GrantsContext, MAX_GRANTS } from "./app_grants.ts";
 
 const PROXY = create(VmSpawnRequestSchema, { mounts: [{ type: "docker-socket", target: "/docker.sock" }] });
 
 /** Returns a store in memory, and locks that are always free. */
 function newContext() {
   const stored = new Map<string, AppFolders>();
-  const store = {
+  const store = fake<GrantsContext["store"]>({
     directories: {
       get: (name: string) => stored.get(name) ?? create(AppFoldersSchema),
       all: () => stored,
       put: (name: string, value: AppFolders) => Promise.resolve(void stored.set(name, value)),
     },
-  };
+  });
   const lock = { release: () => Promise.resolve() } as Lock;
   return { nodeId: "n1", store, locks: { take: () => Promise.resolve(lock) } };
 }

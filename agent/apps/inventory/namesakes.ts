@@ -35,7 +35,7 @@ export function isNeighbors(name: string, { scope, store }: { scope: string; sto
  * Returns the names that a scope must include to own a workload, given its listed name. A job of `run SERVICE`
  * belongs to its application, although the name of a job of `shop` also matches `shop-*`.
  */
-export function ownersOfWorkload(name: string, store: Omit<Store, "folders">): string[] {
+export function ownersOfWorkload(name: string, store: Omit<Store, "directories">): string[] {
   const id = /-run-([0-9a-f]{6})$/.exec(name)?.[1];
   const owners = id === undefined
     ? []

@@ -88,7 +88,7 @@ function workloadsOf(bench: AppBench, listed: ReturnType<AppBench["replicas"]>) 
   return new Snapshots(fake<SnapshotsOptions>({
     core: { nodes: () => [], list: () => listed, replicas, isStopped },
     enrolled: { everyone: [], isDenied: () => false },
-    apps: { names: new Set(bench.names()), rollout, record, revision },
+    apps: { names: new Set(bench.names()), rollout, record, revisions: { get: revision } },
     volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => [] },
     backupRecords: { places: () => [] },
     imageRecords: { get: () => undefined },
