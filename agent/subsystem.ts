@@ -39,3 +39,9 @@ export class FeatureStack extends AsyncDisposableStack {
     return feature;
   }
 }
+
+/** Returns a part of the node that opens later than its caller. Throws if the part is absent, which would be a bug. */
+export function requireOpen<T>(part: T | undefined, name: string): T {
+  if (part === undefined) throw new Error(`Cannot use the node's ${name} this early in its start`);
+  return part;
+}

@@ -15,7 +15,7 @@ import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
 import { overlap } from "../spec/ports.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
-import type { NodeContext } from "../subsystem.ts";
+import { type NodeContext, requireOpen } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates, type CertificatesOptions } from "./certificates/mod.ts";
@@ -24,7 +24,7 @@ import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Ingress, type IngressOptions } from "./ingress/mod.ts";
 import { openPortAccess } from "./ports/access/mod.ts";
 import type { PortAccessRecorder } from "./ports/access/recorder.ts";
-import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
+import { openPorts, type PublishedPorts } from "./ports/mod.ts";
 import { addressesOfMember, MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
@@ -38,11 +38,12 @@ const HOLD_MS = 2_000;
 export interface HostPortsOptions {
   proxy: Proxy;
   networks: Pick<HostNetwork, "ports">;
-  later: Pick<PublishedPortsOptions, "isAddressOf" | "nodeSubnets"> & {
-    /**
-     * Returns the port for requests from the proxies of other nodes, or undefined until that port is open.
-     */
-    hopPort: () => number | undefined;
+  later: {
+    readonly cluster?: {
+      subnets: { isAddressOf(nodeId: string, address: string): boolean; readonly claimed: readonly string[] };
+      /** Returns the port for requests from the proxies of other nodes, or undefined until that port is open. */
+      hopPort(): number | undefined;
+    };
   };
 }
 
@@ -51,8 +52,16 @@ export interface HostPortsOptions {
  * starts serving clients.
  */
 export function openHostPorts({ config }: NodeContext, options: HostPortsOptions): PublishedPorts {
-  const { proxy, networks, later: { hopPort, isAddressOf, nodeSubnets } } = options;
-  return openPorts(config, { proxy, kernel: networks.ports, hopPort, isAddressOf, nodeSubnets });
+  const { proxy, networks, later } = options;
+  // Ports are forwarded only once the cluster provides their routes.
+  const subnets = () => requireOpen(later.cluster, "cluster").subnets;
+  return openPorts(config, {
+    proxy,
+    kernel: networks.ports,
+    hopPort: () => later.cluster?.hopPort(),
+    isAddressOf: (nodeId, address) => subnets().isAddressOf(nodeId, address),
+    nodeSubnets: () => subnets().claimed,
+  });
 }
 
 /**

@@ -34,12 +34,15 @@ import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { Feature } from "../rpc/mod.ts";
+import { ownCandidate } from "../scheduling/placement/mod.ts";
+import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
+import type { Candidate } from "../trust/policy/candidates.ts";
 import { NodeSettings } from "../settings/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import { openLocalStorage, openStorage, openStorageRecords } from "../storage/mod.ts";
 import type { RotatableIdentity } from "../trust/beacon/identity_file.ts";
 import { openLocalTrust, openTrust, recordUsage, resumeTrust } from "../trust/mod.ts";
-import { FeatureStack, type NodeContext } from "../subsystem.ts";
+import { FeatureStack, type NodeContext, requireOpen } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
@@ -49,7 +52,7 @@ import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { convertLabels, releasesOf } from "./label_conversion.ts";
 import { LabelKey } from "./label_key.ts";
-import { LaterSubsystems } from "./later_subsystems.ts";
+import { callsOfStorage, type ClusterSubsystems, LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
 import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
 import { NodeConditions } from "./conditions/mod.ts";
@@ -166,14 +169,18 @@ export async function startNode(
     log,
   };
   const audit = await openAudit(node);
-  const later = new LaterSubsystems(node);
+  const later = new LaterSubsystems();
+  const { onChange } = later;
   machine.attachments.claimSubnet = later.claimSubnet;
   const makeSpace = () => ballast.makeSpace("routine");
 
   // 1. Open the subsystems that work without the cluster. Workloads can then run before the node has joined,
   //    except for those in private networks, which start in the last step of the startup.
-  const localTrust = await openLocalTrust(node, { ...machine, later });
-  const disk = await openLocalStorage(node, { ...machine, later });
+  // Until the other nodes are known, policies evaluate only this node.
+  const candidates = (beacon: NodeBeacon): readonly Candidate[] =>
+    later.cluster?.candidates() ?? [ownCandidate({ config, nodeId, manager, beacon, isCordoned: false })];
+  const localTrust = await openLocalTrust(node, { ...machine, later: { onChange, candidates } });
+  const disk = await openLocalStorage(node, { ...machine, manager: () => manager, later });
   const ports = openHostPorts(node, { proxy, networks, later });
   const labelCipher = await LabelKey.open({
     dataDir: config.dataDir,
@@ -191,10 +198,9 @@ export async function startNode(
   });
   const { manager, workloadSecrets } = workloads;
   const { signatures } = localTrust;
-  later.opened.manager = manager;
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
-  const discovery = later.opened.discovery = await openPrivateNetworks(node, { ...machine, manager });
+  const discovery = later.discovery = await openPrivateNetworks(node, { ...machine, manager });
   resumeTrust(node, { localTrust, proofs, manager, later });
 
   // 2. Open the membership, the replicated records with the state stored in them, and gossip.
@@ -203,7 +209,7 @@ export async function startNode(
   const isAlone = member.members.enrolled.isAlone(nodeId);
   const addresses = stack.use(await NodeAddresses.open(config, { gateway: networks.gateway, isAlone, log }));
   const desired = await openDesiredState(node, member);
-  const stored = await openStorageRecords(node, { member, makeSpace, later });
+  const stored = await openStorageRecords(node, { member, makeSpace, membership: () => cluster.membership });
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
 
   // 3. Open the subsystems that need the cluster, in dependency order. Nothing is awaited here, because no
@@ -217,10 +223,15 @@ export async function startNode(
     ports,
     discovery,
     addresses,
-    later,
+    later: {
+      onChange,
+      isHome: () => stored.registers.records.homes.nodeIds().has(nodeId),
+      hasRollout: () => desired.apps.hasRollout,
+    },
   });
   const local = { ...machine, localTrust, disk, manager };
-  const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
+  const above = { ...callsOfStorage(() => subsystems), onChange };
+  const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later: above });
   const { scheduling, calls, apps } = openDeployment(node, {
     ...machine,
     cluster,
@@ -232,7 +243,7 @@ export async function startNode(
     discovery,
     entry: network.entry,
     portAccess: network.portAccess,
-    apiTags: later.apiTags,
+    apiTags: () => later.apiTags,
   });
   stack.use(
     guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, log }),
@@ -249,7 +260,10 @@ export async function startNode(
     apps,
     usage: trust.usage,
     addresses,
-    later,
+    later: {
+      apiPin: async () => await (await requireOpen(later.api, "API")).pin(),
+      createLogin: async (_request, context) => (await requireOpen(later.api, "API")).createLogin(context),
+    },
   });
   stack.add(
     new NodeConditions(node, {
@@ -263,7 +277,8 @@ export async function startNode(
     }),
   );
   const tokens = openAccess(node, { cluster, scheduling, audit });
-  later.opened.subsystems = { cluster, network, storage, scheduling, apps, operations };
+  const subsystems: ClusterSubsystems = { cluster, network, storage, scheduling, apps, operations };
+  later.open(subsystems);
 
   // 4. Connect the subsystems to the cluster, and join it.
   servePeers(node, { cluster, audit });
@@ -311,10 +326,10 @@ export async function startNode(
     ready,
     metrics,
   });
-  later.opened.api = api;
+  later.api = api;
   const { apiAddress, httpAddress, tags } = stack.use(await api);
-  later.opened.apiTags = tags;
-  later.onChange();
+  later.apiTags = tags;
+  onChange();
   later.endStart();
   stack.use(convertLabels({ cluster, manager, labelKey: labelCipher, log }));
   // On disposal, first hand the ingress over to another node, while this node can still serve clients.

@@ -53,8 +53,9 @@ import { WriteLossLog } from "./volumes/write_loss_log.ts";
 export interface LocalStorageOptions {
   fence: Fence;
   blocks: BlockStore;
-  /** Components that are opened later. The workload manager opens after the volumes that it mounts. */
-  later: { readonly manager: Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict">; reclaim: Reclaim };
+  /** Returns the workload manager, which opens after the volumes that it mounts. */
+  manager: () => Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict">;
+  later: { readonly storage?: { reclaim: Reclaim } };
 }
 
 /** The volumes, mirror copies and backups on this node's disk. */
@@ -70,17 +71,18 @@ export interface LocalStorage extends BackupStorage {
  */
 export async function openLocalStorage(
   { config, nodeId, log }: NodeContext,
-  { fence, blocks, later }: LocalStorageOptions,
+  { fence, blocks, manager, later }: LocalStorageOptions,
 ): Promise<LocalStorage> {
-  const { reclaim } = later;
+  // Nothing is deleted before the records are open, which say what is still needed.
+  const reclaim: Reclaim = async (disk, bytes) => await later.storage?.reclaim(disk, bytes);
   const volumes = openVolumes({
     reclaim,
     config,
     nodeId,
     fence,
-    users: () => later.manager.volumeUsers(),
-    interrupt: (id, options) => later.manager.interrupt(id, options),
-    evict: (name, reason) => later.manager.evict(name, reason),
+    users: () => manager().volumeUsers(),
+    interrupt: (id, options) => manager().interrupt(id, options),
+    evict: (name, reason) => manager().evict(name, reason),
     log,
   });
   for (const reason of await blockManagedDirectories(config.dataDir)) {
@@ -98,11 +100,8 @@ export interface StorageRecordsOptions {
    * Frees disk space. Called before this node's Paxos vote on a volume's register is written to a full disk.
    */
   makeSpace: () => Promise<void>;
-  /**
-   * Components that are opened after the storage subsystem. Gossip membership is one of them, because it
-   * announces this node's voter id, which is known only once the storage subsystem is open.
-   */
-  later: { readonly membership: SerfMember };
+  /** Returns the gossip membership. It opens after the records, because it announces this node's voter id. */
+  membership: () => SerfMember;
 }
 
 /** The cluster's records about volumes, backups and images. */
@@ -120,7 +119,7 @@ export interface StorageRecords {
  */
 export async function openStorageRecords(
   { nodeId, stack, log }: NodeContext,
-  { member: { dir, records, network }, makeSpace, later }: StorageRecordsOptions,
+  { member: { dir, records, network }, makeSpace, membership }: StorageRecordsOptions,
 ): Promise<StorageRecords> {
   const backupRecords = new BackupRecords(records);
   const { registers } = stack.add(
@@ -129,7 +128,7 @@ export async function openStorageRecords(
       dir,
       records,
       network,
-      isAlive: (voter) => isAliveVoter(later.membership, voter),
+      isAlive: (voter) => isAliveVoter(membership(), voter),
       hasBackups: (id) => backupRecords.hasKey(id),
       makeSpace,
       log,

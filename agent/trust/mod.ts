@@ -55,7 +55,7 @@ export function recordUsage(
   { config, stack, registry, log }: NodeContext,
   { identity, manager, engine, later: { onChange } }:
     & Pick<ProofsOptions, "identity" | "manager" | "engine">
-    & Pick<LocalTrustOptions, "later">,
+    & { later: Pick<BeaconOptions, "onChange"> },
 ): Proofs {
   const proofs = stack.add(
     openProofs({ config, identity, manager, engine, onProofs: onChange, registry, log }),

@@ -8,11 +8,8 @@ import { isAboutToMeet, type ServiceDependency } from "../cluster/core/liveness/
 import type { ReplicaSpec } from "../spec/mod.ts";
 import type { Workload } from "./workload.ts";
 
-/**
- * Returns the direct and indirect dependencies of a replica's service, which are free of cycles. Returns
- * undefined until the agent has read the application records.
- */
-export type DependencyLookup = (replica: ReplicaSpec) => readonly ServiceDependency[] | undefined;
+/** Returns the direct and indirect dependencies of a replica's service, which are free of cycles. */
+export type DependencyLookup = (replica: ReplicaSpec) => readonly ServiceDependency[];
 
 type Ordered = Pick<Workload, "spec" | "phase" | "health" | "isBooting">;
 
@@ -43,7 +40,7 @@ export async function stopInOrder<W extends Pick<Workload, "spec">>(
 ): Promise<void> {
   const stops = workloads.map((workload) => {
     const { replica } = workload.spec;
-    const dependencies = (replica && dependenciesOf(replica)) ?? [];
+    const dependencies = replica ? dependenciesOf(replica) : [];
     const needs = (other: W) =>
       dependencies.some(({ service }) => isReplicaOf(other, { application: replica?.application, service }));
     return { workload, needs, stopped: Promise.withResolvers<void>() };

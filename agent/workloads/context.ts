@@ -46,11 +46,6 @@ export interface WorkloadManagerOptions {
   node: ParseContext & UrlOptions;
   /** Total CPU and memory that the workloads of this node can use. */
   capacity: Capacity;
-  /**
-   * Returns how many workload addresses the node can provide. While that is unknown, addresses are not a
-   * limit.
-   */
-  addressSupply?: () => AddressSupply | undefined;
   /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   /** Starts a timer. Returns a function that cancels it. */
@@ -75,46 +70,21 @@ export interface WorkloadManagerOptions {
   beforeStoring?: (request: VmSpawnRequest) => Promise<void>;
   /** Decrypts the secrets of workloads. */
   secrets: Pick<WorkloadSecrets, "open">;
-  /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */
-  transfers: () => TransferPeers | undefined;
-  /**
-   * Returns the object that keeps a replica which writes to a network share from running on two nodes at
-   * once. Returns undefined until this node has joined its cluster.
-   */
-  shareWriters: () => ShareWriters | undefined;
+  later: HigherSubsystems;
   /** Checks that restic, the program for backups of volumes, is installed. */
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
-  /**
-   * Returns the node's current fault conditions, such as a failing disk, during which it admits no workloads.
-   */
-  conditions?: () => readonly Condition[];
   /** Reserved disk space that is released when the disk is full. Absent if the node has none. */
   ballast?: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
-  /** Throws `precondition` if the image of a request is not for this node's CPU. */
-  checkPlatform?: (request: VmSpawnRequest) => Promise<void>;
   /** The host resources that workloads are allowed to use on this node. */
   allowlist: Pick<Allowlist, "refused" | "paths">;
   /** Returns the cluster-wide grants of an application. Waits until this node has joined its cluster. */
   grantsOf?: (application: string, signal: AbortSignal) => Promise<readonly string[]>;
   /** Devices of this node. */
   devices: Pick<NodeDevices, "check">;
-  /** Dependencies between the services of applications. */
-  dependenciesOf: DependencyLookup;
   /** Whether this agent has started maintaining the DNS names and firewall rules of private networks. */
   areNetworksReady: () => boolean;
-  /** Whether another node is known to run the workload instead of this node's instance. */
-  isReplaced: (id: string) => boolean;
-  /**
-   * Returns the group of services that share volumes with a replica, and so must run on the same node.
-   * Returns undefined until this node has joined its cluster.
-   */
-  groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
-  /** Reports whether a replica's application is being removed. */
-  isRemoving: (replica: ReplicaSpec) => boolean;
-  /** Whether the rollout that started a replica is still waiting for it to become ready. */
-  isRollingOut: (id: string, replica: { application: string; revision: string }) => boolean;
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
   /**
@@ -127,6 +97,40 @@ export interface WorkloadManagerOptions {
    * `LaterSubsystems.routes` in agent/node/later_subsystems.ts adds the others.
    */
   routes: (own: OwnRoutes) => RouteUpdate;
+}
+
+/**
+ * What workloads need from the subsystems that open after them. Workloads run before that, so each part is absent
+ * at first, and each caller decides what to do while the answer is unknown.
+ */
+export interface HigherSubsystems {
+  readonly cluster?: WorkloadCluster;
+  readonly apps?: WorkloadApps;
+  readonly storage?: {
+    /** Throws `precondition` if the image of a request is not for this node's CPU. */
+    checkPlatform(request: VmSpawnRequest): Promise<void>;
+  };
+}
+
+export interface WorkloadCluster {
+  /** Returns the node's current fault conditions, such as a failing disk, during which it admits no workloads. */
+  conditions(): readonly Condition[];
+  /** Returns how many workload addresses the node can provide. */
+  addressSupply(): AddressSupply;
+  /** Whether another node is known to run the workload instead of this node's instance. */
+  isReplaced(id: string): boolean;
+  transfers: TransferPeers;
+  shareWriters: ShareWriters;
+}
+
+export interface WorkloadApps {
+  dependenciesOf: DependencyLookup;
+  /** Returns the group of services that share volumes with a replica, and so must run on the same node. */
+  groupOf(replica: ReplicaSpec): ServiceGroup;
+  /** Reports whether a replica's application is being removed. */
+  isRemoving(replica: ReplicaSpec): boolean;
+  /** Whether the rollout that started a replica is still waiting for it to become ready. */
+  isRollingOut(id: string, replica: { application: string; revision: string }): boolean;
 }
 
 /** Events of the workload manager that are counted in Prometheus metrics. */
@@ -210,7 +214,7 @@ export class WorkloadContext {
   constructor(readonly options: WorkloadManagerOptions) {
     this.memory = new FreeMemory(options.engine.memory, options.steadyMs);
     this.ledger = new AdmissionLedger(options.capacity, {
-      addressSupply: options.addressSupply,
+      addressSupply: () => options.later.cluster?.addressSupply(),
       memory: this.memory,
     });
     this.routes = new RouteSync({
@@ -234,7 +238,7 @@ export class WorkloadContext {
       steadyMs: options.steadyMs,
       setTimer: options.setTimer,
       random: options.random,
-      hasRuntimeFailed: () => options.conditions?.().includes("runtime") ?? false,
+      hasRuntimeFailed: () => this.knownConditions.includes("runtime"),
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
       onProven: (workload) => {
         workload.endProbation();
@@ -302,12 +306,17 @@ export class WorkloadContext {
     return await this.options.secrets.open(spec.secrets, signal);
   }
 
+  /** The node's fault conditions. They are detected only once the cluster is open, and no workload waits for that. */
+  get knownConditions(): readonly Condition[] {
+    return this.options.later.cluster?.conditions() ?? [];
+  }
+
   /**
    * Returns the client for moving workloads with their volumes between this node and others. Throws `unavailable` until this node
    * has joined its cluster.
    */
   transfers(): TransferPeers {
-    return onceJoined(this.options.transfers());
+    return onceJoined(this.options.later.cluster?.transfers);
   }
 
   /**
@@ -315,7 +324,7 @@ export class WorkloadContext {
    * once. Throws if this node has not joined its cluster yet.
    */
   shareWriters(): ShareWriters {
-    return onceJoined(this.options.shareWriters());
+    return onceJoined(this.options.later.cluster?.shareWriters);
   }
 
   /**
@@ -329,11 +338,13 @@ export class WorkloadContext {
   ): Promise<void> {
     await this.syncRoutes();
     if (address === undefined) return;
-    const { proxy, drainMs, isRemoving } = this.options;
+    const { proxy, drainMs, later } = this.options;
     // Connections that the kernel forwards to the workload bypass the proxy and cannot be drained, so wait a
-    // fixed delay for clients to switch to another replica. Skip the delay if the whole application is being
-    // removed.
-    if (isForwarded(spec) && !(spec.replica && isRemoving(spec.replica))) await this.pause(drainMs);
+    // fixed delay for clients to switch to another replica. Skip the delay if the whole application is known
+    // to be under removal.
+    if (isForwarded(spec) && !(spec.replica && later.apps?.isRemoving(spec.replica))) {
+      await this.pause(drainMs);
+    }
     await untilAborted(proxy.drain(address, Math.min(withinMs, MAX_DRAIN_MS)), this.closing.signal);
   }
 
@@ -390,7 +401,8 @@ export class WorkloadContext {
   }
 }
 
-function onceJoined<T>(client: T | undefined): T {
+/** Returns a part of a subsystem that opens later. Throws `unavailable` while that part is absent. */
+export function onceJoined<T>(client: T | undefined): T {
   if (client !== undefined) return client;
   throw new RuntimeError("unavailable", "Cannot reach other nodes: this node is joining the cluster");
 }

@@ -13,17 +13,26 @@ import type { Workload } from "./workload.ts";
 /** Exit code of a process that was killed by SIGKILL. */
 export const EXIT_KILLED = 137;
 
-/** Reports whether a workload is a replica without a restart policy that must not run again after this exit. */
+/**
+ * Reports whether a workload is a replica without a restart policy that must not run again after this exit.
+ * Returns undefined if that depends on the application's rollout, which the agent does not know yet.
+ */
 export async function isFinalExit(
   context: WorkloadContext,
   workload: Workload,
   exitCode: number,
-): Promise<boolean> {
+): Promise<boolean | undefined> {
   const { restart, replica } = workload.record.request;
   if (restart !== "" || replica === undefined) return false;
   // The rollout fails instead, however the process has ended. The replica may be a database migration.
-  if (context.options.isRollingOut(workload.id, replica)) return true;
-  if (!replica.exitIsFinal || context.isShuttingDown) return false;
+  const isRollingOut = context.options.later.apps?.isRollingOut(workload.id, replica);
+  if (isRollingOut) return true;
+  return (replica.exitIsFinal && await isOwnExit(context, workload, exitCode)) || isRollingOut;
+}
+
+/** Reports whether a workload's program has ended by itself, and not because of its node. */
+async function isOwnExit(context: WorkloadContext, workload: Workload, exitCode: number): Promise<boolean> {
+  if (context.isShuttingDown) return false;
   // The watchdog kills one process after the other, so the program may first exit with any code.
   if (await context.options.engine.wasFenced(workload.id)) return false;
   return exitCode !== EXIT_KILLED || !await wasKilledByNode(context, workload);

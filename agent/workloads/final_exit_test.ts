@@ -60,6 +60,25 @@ Deno.test("an exit that was made final stays so while the agent is down", async 
   assert.equal(next.get(workload.id).phase, "failed");
 });
 
+Deno.test("a replica that exits while the agent is down waits until its rollout is known", async () => {
+  for (const [isRollingOut, phase, starts] of [[true, "failed", 0], [false, "running", 1]] as const) {
+    const { manager, engine, clock } = await startManager();
+    const { id } = await manager.spawn(replica({ replica: REPLICA }));
+    await manager[Symbol.asyncDispose]();
+    engine.exit(id, 1);
+    let isOpen = false;
+    const apps = { areAppsOpen: () => isOpen, isRollingOut: () => isRollingOut };
+    await using next = (await startManager({ engine, clock, ...apps })).manager;
+    const seen = [];
+    for (isOpen of [false, false, true, true]) {
+      clock.advance(5_000);
+      await settle();
+      seen.push(next.get(id).phase);
+    }
+    assert.deepEqual([seen[1], seen[3], next.get(id).record.restarts], ["backing-off", phase, starts]);
+  }
+});
+
 Deno.test("the watchdog's kill while the agent is down is not final, but the next run's exit is", async () => {
   const { manager, engine, clock } = await startManager();
   const { id } = await manager.spawn(replica(MIRRORED));

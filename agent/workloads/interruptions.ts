@@ -35,7 +35,7 @@ export async function restartWorkload(
   { graceMs }: { graceMs?: number } = {},
 ): Promise<void> {
   const { id, spec } = workload;
-  const conditions = context.options.conditions?.() ?? [];
+  const conditions = context.knownConditions;
   // Refuse the restart if the node has a fault that prevents starts. Check that before entering the
   // workload's queue of operations, which a hung container runtime may be blocking.
   if (startsNothing(conditions)) {

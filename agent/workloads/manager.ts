@@ -331,7 +331,8 @@ export class WorkloadManager implements AsyncDisposable {
       const mayFailOver = needsLease(record.request, { isMirrored: this.isMirrored({ spec }) });
       const isRunning = phase === "running" || (phase === "sleeping" && container?.status === "suspended");
       const user = { id, volumes, mayFailOver, isRunning };
-      const group = spec.replica && this.#context.options.groupOf(spec.replica);
+      // Groups matter only for leases and mounts, which begin after the applications are known.
+      const group = spec.replica && this.#context.options.later.apps?.groupOf(spec.replica);
       const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);
       return isAlone ? user : { ...user, isOfGroup: (name: string) => isOfGroup(name, group) };
     });

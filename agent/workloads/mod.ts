@@ -15,7 +15,12 @@ import { agentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { type AdmissionPolicies, NodeDevices } from "./admission.ts";
-import type { Observation, WorkloadManagerOptions } from "./context.ts";
+import {
+  type HigherSubsystems,
+  type Observation,
+  onceJoined,
+  type WorkloadManagerOptions,
+} from "./context.ts";
 import { workloadState } from "./convert.ts";
 import { WorkloadManager } from "./manager.ts";
 import { Allowlist } from "../../runtime/access/allowlist.ts";
@@ -58,23 +63,9 @@ export interface WorkloadsOptions extends
   > {
   localTrust: { policies: { gate: AdmissionPolicies } };
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
-  later: Pick<
-    WorkloadManagerOptions,
-    | "addressSupply"
-    | "conditions"
-    | "transfers"
-    | "shareWriters"
-    | "dependenciesOf"
-    | "areNetworksReady"
-    | "isReplaced"
-    | "groupOf"
-    | "isRemoving"
-    | "isRollingOut"
-    | "routes"
-    | "onChange"
-    | "checkPlatform"
-    | "grantsOf"
-  >;
+  later:
+    & HigherSubsystems
+    & Pick<WorkloadManagerOptions, "areNetworksReady" | "routes" | "onChange" | "grantsOf">;
 }
 
 export interface WorkloadsSubsystem {
@@ -93,8 +84,7 @@ export async function openWorkloads(
 ): Promise<WorkloadsSubsystem> {
   const { config, settings, stack, registry, log } = node;
   const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
-  const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, isRollingOut, routes, onChange } =
-    options.later;
+  const { later, later: { areNetworksReady, routes, onChange, grantsOf } } = options;
   const policies = options.localTrust.policies.gate;
   const secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
@@ -111,22 +101,13 @@ export async function openWorkloads(
     beforeStoring: options.beforeStoring,
     backupProgram,
     runtimeCheck,
-    conditions: options.later.conditions,
     ballast,
-    addressSupply,
-    transfers,
-    shareWriters: options.later.shareWriters,
-    dependenciesOf,
-    areNetworksReady: options.later.areNetworksReady,
-    isReplaced: options.later.isReplaced,
-    groupOf,
-    isRemoving,
-    isRollingOut,
+    later,
+    areNetworksReady,
     routes,
     onChange,
-    checkPlatform: options.later.checkPlatform,
     allowlist,
-    grantsOf: options.later.grantsOf,
+    grantsOf,
     devices: new NodeDevices({ allowlist, cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),
@@ -152,7 +133,7 @@ export async function openWorkloads(
     observe: observer(registry),
     log,
   });
-  addMetrics(registry, { manager, conditions: options.later.conditions });
+  addMetrics(registry, { manager, later });
   return { manager: stack.use(manager), workloadSecrets: secrets };
 }
 
@@ -160,7 +141,9 @@ export interface AdoptOptions {
   manager: WorkloadManager;
   networks: Pick<HostNetwork, "guardConnections">;
   sleepGates: Pick<HostNetwork["sleepGates"], "start">;
-  later: Pick<DiskWatchOptions, "started" | "reclaimIfLow">;
+  later: Pick<DiskWatchOptions, "started"> & {
+    readonly storage?: Required<Pick<DiskWatchOptions, "reclaimIfLow">>;
+  };
   signal: AbortSignal;
 }
 
@@ -176,8 +159,14 @@ export async function adoptWorkloads({ config, stack }: NodeContext, options: Ad
     share: config.connectionShare,
     onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
   }));
-  const { started, reclaimIfLow } = options.later;
-  stack.use(manager.watchDisk({ reserve: config.diskReserve, started, reclaimIfLow }));
+  const { later } = options;
+  stack.use(
+    manager.watchDisk({
+      reserve: config.diskReserve,
+      started: later.started,
+      reclaimIfLow: (levels) => onceJoined(later.storage).reclaimIfLow(levels),
+    }),
+  );
 }
 
 /** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */
@@ -227,7 +216,7 @@ function observer(registry: Registry): (observation: Observation) => void {
 
 function addMetrics(
   registry: Registry,
-  { manager, conditions }: { manager: WorkloadManager } & Pick<WorkloadManagerOptions, "conditions">,
+  { manager, later }: { manager: WorkloadManager; later: HigherSubsystems },
 ): void {
   const registers = [registry];
   const { gauge, counter } = polledMetrics(registry);
@@ -242,7 +231,7 @@ function addMetrics(
     labelNames: ["status"],
     registers,
     collect() {
-      const node = { name: "", conditions: conditions?.() ?? [], isOutdated: false };
+      const node = { name: "", conditions: later.cluster?.conditions() ?? [], isOutdated: false };
       const statuses = manager.list().map((each) => {
         const state = { ...workloadState(each, ""), mirrored: manager.isMirrored(each) };
         return impairmentOf(state, node)?.status ?? state.status;

@@ -15,14 +15,15 @@ import type { Workload } from "./workload.ts";
  * after a power failure. Logs errors instead of throwing them.
  */
 export async function shutDown(context: WorkloadContext): Promise<void> {
-  const { workloads, options: { log, dependenciesOf } } = context;
+  const { workloads, options: { log, later } } = context;
   context.isShuttingDown = true;
   const all = [...workloads.values()];
   for (const { id, abort } of all) {
     abort.abort(new RuntimeError("unavailable", `Cannot start workload "${id}": its node is shutting down`));
   }
   await stopInOrder(all, {
-    dependenciesOf,
+    // A shutdown cannot wait until the applications are known. Without them, all workloads stop at once.
+    dependenciesOf: later.apps?.dependenciesOf ?? (() => []),
     stop: (workload) => logged(workload.id, log, () => endProcess(context, workload)),
   });
 }

@@ -105,7 +105,10 @@ Deno.test("a reboot neither completes a workload nor uses up its restarts", asyn
 });
 
 /** Starts a manager after a power failure that has interrupted the services "web" and "db". */
-async function boot(lookup: DependencyLookup, { isDbBroken = false } = {}) {
+async function boot(
+  lookup: DependencyLookup,
+  { isDbBroken = false, areAppsOpen = (): boolean => true } = {},
+) {
   const { engine, clock } = machine();
   const first = await startManager({ engine, clock });
   const ids = [(await first.manager.spawn(replica("web"))).id, (await first.manager.spawn(replica("db"))).id];
@@ -118,7 +121,7 @@ async function boot(lookup: DependencyLookup, { isDbBroken = false } = {}) {
     if (id === ids[1] && isDbBroken) throw new Error("exec format error");
     return await restart(id, options);
   };
-  const { manager } = await startManager({ engine, clock, dependenciesOf: lookup });
+  const { manager } = await startManager({ engine, clock, dependenciesOf: lookup, areAppsOpen });
   const [web, db] = ids.map((id) => manager.get(id));
   await pass(clock);
   return { manager, engine, clock, web, db, startDb: dbStarts.resolve };
@@ -150,7 +153,7 @@ Deno.test("after a boot a service does not wait for a dependency that cannot sta
 
 Deno.test("after a boot replicas wait until their dependencies are known", async () => {
   let isKnown = false;
-  const { manager, clock, web, startDb } = await boot(() => isKnown ? [] : undefined);
+  const { manager, clock, web, startDb } = await boot(() => [], { areAppsOpen: () => isKnown });
   await using _manager = manager;
   startDb();
   assert.equal(web.phase, "backing-off");

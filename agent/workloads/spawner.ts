@@ -21,7 +21,7 @@ import { isMovableWriter } from "../spec/shares.ts";
 import { withTtlBegun } from "../spec/ttl.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
-import type { WorkloadContext } from "./context.ts";
+import { onceJoined, type WorkloadContext } from "./context.ts";
 import { useImagePort } from "./image_port.ts";
 import { ImageVolumes } from "./image_volumes.ts";
 import { encodeLabels, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
@@ -124,7 +124,7 @@ export async function checkAdmission(
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
-  await context.options.checkPlatform?.(request);
+  await onceJoined(context.options.later.storage).checkPlatform(request);
   // Ignore the resources of workloads that will be gone before this one starts: its older instance, and
   // conflicting workloads that are already stopping.
   const ending = new Set([
@@ -143,7 +143,7 @@ export async function checkAdmission(
  */
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
-  const failure = runtimeCheck?.failure ?? conditionRefusal(context.options.conditions?.() ?? []);
+  const failure = runtimeCheck?.failure ?? conditionRefusal(context.knownConditions);
   if (failure !== undefined) {
     throw new RuntimeError("precondition", { action: "admit the workload", reason: failure });
   }

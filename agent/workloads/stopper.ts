@@ -92,7 +92,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
  */
 function releaseDependencies({ options }: WorkloadContext, workload: Workload): void {
   const { replica } = workload.spec;
-  if (replica === undefined || !options.dependenciesOf(replica)?.length) return;
+  if (replica === undefined || !options.later.apps?.dependenciesOf(replica).length) return;
   workload.enter("stopping", STATE_REASONS["removing-container"], "removing-container");
 }
 

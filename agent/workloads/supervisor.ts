@@ -134,8 +134,27 @@ export class Supervisor {
       : Math.min(plan.delayMs, Math.max(0, plan.restartAtMs - nowMs()));
     log.info("workload exited, restarting it", { id, exitCode: ending.exitCode, delayMs });
     this.#context.emit("exited", id, exit);
-    this.#restartIn(workload, delayMs);
+    if (isFinal === false) this.#restartIn(workload, delayMs);
+    else this.#awaitRollout(workload, { delayMs, exit, outcome: outcomeOf({ mode: "no" }, runEnd)! });
     void this.#context.syncRoutes(); // Do not await the route update, because the workload's restart is queued behind the current operation.
+  }
+
+  /**
+   * Keeps an exited replica from restarting until the agent knows its application. If a rollout was waiting for
+   * the replica, it then ends with `outcome`. Otherwise it restarts.
+   */
+  #awaitRollout(workload: Workload, ending: { delayMs: number; exit: string; outcome: Outcome }): void {
+    const { queue, options: { later, setTimer } } = this.#context;
+    const { id, record: { request, generation } } = workload;
+    if (later.apps === undefined) {
+      return workload.setTimer(setTimer(() => this.#awaitRollout(workload, ending), DEPENDENCY_POLL_MS));
+    }
+    if (!later.apps.isRollingOut(id, request.replica!)) return this.#restartIn(workload, ending.delayMs);
+    this.#context.background("cannot handle the exit of a container", id, () =>
+      queue.run(id, async () => {
+        if (workload.phase !== "backing-off" || workload.record.generation !== generation) return;
+        await this.#finish(workload, ending.outcome, ending.exit);
+      }));
   }
 
   /**
@@ -158,9 +177,9 @@ export class Supervisor {
 
   /** Starts a workload after a boot, as soon as it no longer has to wait for its dependencies. */
   #startInOrder(workload: Workload): void {
-    const { workloads, options: { setTimer, dependenciesOf } } = this.#context;
+    const { workloads, options: { setTimer, later } } = this.#context;
     const { replica } = workload.spec;
-    const dependencies = replica ? dependenciesOf(replica) : [];
+    const dependencies = replica ? later.apps?.dependenciesOf(replica) : [];
     if (dependencies !== undefined) {
       const pending = pendingDependency(workload, { dependencies, workloads: [...workloads.values()] });
       if (pending === undefined) return this.#queueRestart(workload);
@@ -358,9 +377,11 @@ export class Supervisor {
    * local instance is removed.
    */
   #isReplaced(workload: Workload): boolean {
-    const { isReplaced, setTimer } = this.#context.options;
+    const { later, setTimer } = this.#context.options;
     const wasInterrupted = workload.isBooting || workload.record.isHeld;
-    if (!wasInterrupted || !isReplaced(workload.id)) return false;
+    // Without the cluster, the workload starts: a node must run its workloads even if it never reaches the others.
+    // A duplicate is stopped later, and leases protect the volumes.
+    if (!wasInterrupted || !later.cluster?.isReplaced(workload.id)) return false;
     workload.setTimer(setTimer(() => this.#queueRestart(workload), DEPENDENCY_POLL_MS));
     return true;
   }

@@ -24,7 +24,8 @@ import type {
 import { storeGroups } from "../proxy/routing/route_groups.ts";
 import { PublishedPorts } from "../network/ports/mod.ts";
 import { FakePortForwarding } from "../network/ports/testing.ts";
-import type { WorkloadManagerOptions } from "./context.ts";
+import type { WorkloadApps, WorkloadCluster, WorkloadManagerOptions } from "./context.ts";
+import { fake } from "../../tests/support/fake.ts";
 import { WorkloadManager } from "./manager.ts";
 
 /** Value of {@linkcode WorkloadManagerOptions.drainMs} in tests. */
@@ -274,9 +275,11 @@ export async function startManager(
     volumes?: WorkloadManagerOptions["volumes"];
     devices?: WorkloadManagerOptions["devices"];
     ballast?: WorkloadManagerOptions["ballast"];
-    conditions?: WorkloadManagerOptions["conditions"];
+    conditions?: WorkloadCluster["conditions"];
     observe?: WorkloadManagerOptions["observe"];
-    dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
+    dependenciesOf?: WorkloadApps["dependenciesOf"];
+    isRollingOut?: WorkloadApps["isRollingOut"];
+    areAppsOpen?: () => boolean;
     areNetworksReady?: WorkloadManagerOptions["areNetworksReady"];
   } = {},
 ) {
@@ -285,6 +288,12 @@ export async function startManager(
   const proxy = given.proxy ?? new FakeProxy();
   const sleepGates = new FakeSleepGates();
   let next = 1;
+  const apps: WorkloadApps = {
+    dependenciesOf: given.dependenciesOf ?? (() => []),
+    groupOf: ({ slotId }) => ({ services: [], volumes: [], slotIds: [slotId] }),
+    isRemoving: () => false,
+    isRollingOut: given.isRollingOut ?? (() => false),
+  };
   const manager = new WorkloadManager({
     engine,
     proxy,
@@ -308,22 +317,26 @@ export async function startManager(
     drainMs: DRAIN_MS,
     sleepGates,
     ballast: given.ballast,
-    conditions: given.conditions,
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     labelCipher: NO_CIPHER,
-    transfers: () => undefined,
-    shareWriters: () => undefined,
     backupProgram: { require: done },
     allowlist: { refused: (wanted) => given.refusesPrivileges ? [...wanted] : [], paths: () => [] },
     devices: given.devices ?? { check: done },
-    dependenciesOf: given.dependenciesOf ?? (() => []),
     areNetworksReady: given.areNetworksReady ?? (() => true),
-    groupOf: () => undefined,
-    isReplaced: () => false,
-    isRemoving: () => false,
-    isRollingOut: () => false,
+    later: {
+      cluster: given.conditions &&
+        fake<WorkloadCluster>({
+          conditions: given.conditions,
+          addressSupply: () => ({ max: Infinity }),
+          isReplaced: () => false,
+        }),
+      get apps() {
+        return given.areAppsOpen?.() === false ? undefined : apps;
+      },
+      storage: { checkPlatform: done },
+    },
     observe: given.observe ?? (() => {}),
     onChange() {},
     routes: withoutCluster,
