@@ -90,7 +90,7 @@ Deno.test("a container that exited without an agent can be restarted", async () 
 Deno.test("a restarted container has its new address and its name servers in /etc", async () => {
   await using there = await runtimeSite();
   await using runtime = await there.open();
-  const { engine, networks } = runtime;
+  const { engine, attachments } = runtime;
   const wanted = spec({ args: ["sleep", "1000"] });
   const { id } = wanted;
   const first = await engine.create(wanted);
@@ -100,7 +100,7 @@ Deno.test("a restarted container has its new address and its name servers in /et
     if (event.type === "exit" || (await engine.get(id)).status !== "running") break;
   }
   end.abort();
-  await networks.detach(id);
+  await attachments.detach(id);
   const second = await engine.restart(id);
   assert.notEqual(second.address, first.address);
   const session = await engine.exec(id, { args: ["cat", "/etc/hosts", "/etc/resolv.conf"] });

@@ -214,7 +214,7 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
   ) {
     await own.host.ensureHost();
     const route =
-      `ip route add ${cidr} via ${other.gateway} dev ${TUNNEL_INTERFACE} onlink src ${own.gateway}`;
+      `ip route add ${cidr} via ${other.host.gateway} dev ${TUNNEL_INTERFACE} onlink src ${own.host.gateway}`;
     // The policies are those of Docker and ufw.
     const firewall = "iptables -P FORWARD DROP; iptables -P INPUT DROP";
     await host.run("sh", "-ec", `ip link set ${TUNNEL_INTERFACE} up; ${route}; ${firewall}`);
@@ -271,7 +271,7 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
     }
     await Promise.all([
       assertCutOff(near.host.netnsPath, { host: db.address, what: "from the other node itself" }),
-      ...[near.host, local].map(({ netnsPath }) => assertCutOff(netnsPath, { host: there.gateway })),
+      ...[near.host, local].map(({ netnsPath }) => assertCutOff(netnsPath, { host: there.host.gateway })),
     ]);
   });
 

@@ -11,6 +11,7 @@ import {
   placeFiles,
   withExtracted,
 } from "../../file_transfer/local_target.ts";
+import { pack } from "../../file_transfer/local_tar.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
