@@ -15,6 +15,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "proto",
     "runtime/trees/resolved_paths.ts",
     "runtime/image/archive.ts",
+    "runtime/image/reference.ts",
     "runtime/mirror/requirements.ts",
     "runtime/network/firewall/mod.ts",
     "runtime/network/floating/networks.ts",

@@ -5,10 +5,10 @@ import { checkText } from "./findings.ts";
 
 type Init = MessageInitShape<typeof FindingSchema>;
 
-/** Returns the lines of the output, without empty ones and without the answers. */
+/** Returns the lines of the output, without empty ones. */
 function linesOf(findings: Init[], { isWhole = false } = {}): string[] {
   const all = findings.map((each) => create(FindingSchema, { status: "critical", ...each } as Init));
-  return checkText({ findings: all }, { isWhole }).split("\n").filter((line) => line !== "").toSpliced(1, 1);
+  return checkText({ findings: all }, { isWhole }).split("\n").filter((line) => line !== "");
 }
 
 const away = (subject: string) => ({

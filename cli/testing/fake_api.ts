@@ -89,6 +89,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         list: () => ({}),
         getProtection: () => ({}),
         getFolders: () => ({}),
+        getInventory: () => ({}),
         awaitCopies: () => ({}),
         async *beginCopy() {
           yield await Promise.resolve({});
@@ -96,7 +97,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
         ...fake.apps,
       });
       router.service(HistoryService, { listIncidents: () => ({}), listEvents: () => ({}) });
-      router.service(LossService, { check: () => ({}), ...fake.loss });
+      router.service(LossService, { check: () => ({}), listFindings: () => ({}), ...fake.loss });
       router.service(SecretService, fake.secrets ?? {});
     },
   }));

@@ -15,6 +15,7 @@ import { DOMAIN_NETWORK } from "../../agent/network/certificates/domain_check.ts
 import { USER_EVENT_LIMIT } from "../../agent/cluster/state/serf_member.ts";
 import type { AgentConfig, ClusterConfig } from "../../agent/config.ts";
 import type { ClusterCalls } from "../../agent/calls/cluster_calls.ts";
+import type { Calls } from "../../agent/calls/mod.ts";
 import type { Images } from "../../agent/storage/images/images.ts";
 import { ClusterSecrets, newSecret } from "../../agent/cluster/members/cluster_secrets.ts";
 import { openKeys } from "../../agent/node/keys.ts";
@@ -242,7 +243,7 @@ export function handlesOf({ features }: RunningNode): Handles {
   const { offsite, offsiteRecords } = having<Handles>("offsiteRecords");
   const { registers } = having<Handles>("registers");
   return {
-    calls: having<Handles>("answers").calls,
+    calls: having<Calls>("answers").workloads,
     placement: having("placer"),
     mirrored: having<Handles>("mirrored").mirrored,
     registers,

@@ -195,7 +195,8 @@ Deno.test("check says that a failover in progress needs no help", async () => {
 
 Deno.test("check reports a full disk as one problem", async () => {
   const site = new Site();
-  site.set(["n3"], { probe: { diskFreeBytes: 40n << 20n, refusal: diskFull("spawn the workload").message } });
+  const { message: refusal, reason: refusalReason } = diskFull("spawn the workload");
+  site.set(["n3"], { probe: { diskFreeBytes: 40n << 20n, refusal, refusalReason } });
   await assertPrints(site, 2, [
     "CRITICAL: Node n3 has run out of disk space. All 4 services are running.",
     "No data was lost.",

@@ -135,7 +135,8 @@ Deno.test("info reports when workloads of failed nodes are rescheduled", async (
   ];
   for (const [respawn, respawnsAll, quorumMembers, quorumAlive, text] of table) {
     const node: FakeApi["node"] = { info: () => ({ respawn, respawnsAll, quorumMembers, quorumAlive }) };
-    assert.match((await against({ node }, ["node", "info"])).out, text);
+    await using api = await serveFakeApi({ node });
+    assert.match((await runCli(["node", "info", "--api", api.address])).out, text);
   }
 });
 
