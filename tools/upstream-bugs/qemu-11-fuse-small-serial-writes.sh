@@ -26,7 +26,8 @@ try() {
   "${apt[@]}" install --download-only --no-install-recommends "qemu-utils=1:$2+*"
   for deb in archives/*.deb; do dpkg -x "$deb" root; done
   lib=root/usr/lib/$(uname -m)-linux-gnu
-  "$lib"/ld-linux-*.so.? --library-path "$lib" root/usr/bin/qemu-storage-daemon --pidfile "$PWD/pid" \
+  loader=$(echo "$lib"/ld-linux-*.so.?)
+  "$loader" --library-path "$lib" root/usr/bin/qemu-storage-daemon --pidfile "$PWD/pid" \
     --trace enable=blk_co_pwritev,file=trace --blockdev driver=null-co,node-name=disk,latency-ns=200000000 \
     --export type=fuse,id=f,node-name=disk,mountpoint=device,writable=on &
   daemon=$!

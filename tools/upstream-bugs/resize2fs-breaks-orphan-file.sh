@@ -23,8 +23,9 @@ apt-get -qq -o APT::Sandbox::User=root download e2fsprogs=1.47.0-2+b2
 dpkg -x e2fsprogs_*.deb old
 
 lib=new/usr/lib/$(uname -m)-linux-gnu
+loader=$(echo "$lib"/ld-linux-*.so.?)
 debian12() { "old/sbin/$1" "${@:2}"; }
-debian13() { MKE2FS_CONFIG=new/etc/mke2fs.conf "$lib"/ld-linux-*.so.? --library-path "$lib" "new/usr/sbin/$1" "${@:2}"; }
+debian13() { MKE2FS_CONFIG=new/etc/mke2fs.conf "$loader" --library-path "$lib" "new/usr/sbin/$1" "${@:2}"; }
 
 # grown DEBIAN OPTION…: Debian 13 formats 16 MiB with these options, and DEBIAN grows them.
 grown() {
