@@ -51,10 +51,10 @@ export async function hasLargeHoles(
  * disk image is mounted at `path`.
  */
 export async function imageUsage(path: string): Promise<DiskAmount | undefined> {
-  const [inner, outer] = await Promise.all(
-    [path, dirname(path)].map((each) => Deno.stat(each).catch(ignoreMissing)),
-  );
-  if (!inner || inner.dev === outer?.dev || (inner.dev >>> 8 & 0xfff) !== LOOP_MAJOR) return undefined;
+  const inner = await Deno.stat(path).catch(ignoreMissing);
+  if (!inner || (inner.dev >>> 8 & 0xfff) !== LOOP_MAJOR) return undefined;
+  const outer = await Deno.stat(dirname(path)).catch(ignoreMissing);
+  if (inner.dev === outer?.dev) return undefined;
   const { blocks, bfree, bsize, files, ffree } = await statfs(path);
   return { bytes: (blocks - bfree) * bsize, inodes: files - ffree };
 }

@@ -140,21 +140,24 @@ export class Meter {
   }
 
   /**
-   * Measures the volumes that have not been measured in this hour. A volume that cannot be measured, for which
-   * `measure` returns undefined, keeps its previous size.
+   * Measures the volumes that have not been measured in this hour. `measure` returns their sizes in bytes. A
+   * volume whose size is undefined keeps its previous size.
    */
-  async countVolumes(
-    volumes: readonly { id: string; name: string; measure(): Promise<number | undefined> }[],
+  async countVolumes<Volume extends { id: string; name: string }>(
+    volumes: readonly Volume[],
+    measure: (due: readonly Volume[]) => Promise<(number | undefined)[]>,
   ): Promise<void> {
     const ids = new Set(volumes.map(({ id }) => id));
     const known = this.#progress.volumes;
     for (const id of Object.keys(known)) if (!ids.has(id)) delete known[id];
-    for (const { id, name, measure } of volumes) {
-      const atMs = this.#options.nowMs();
-      const hourMs = startOf(atMs, HOUR_MS);
+    const atMs = this.#options.nowMs();
+    const hourMs = startOf(atMs, HOUR_MS);
+    const due = volumes.filter(({ id }) => known[id]?.hourMs !== hourMs);
+    if (due.length === 0) return;
+    const sizes = await measure(due);
+    for (const [index, { id, name }] of due.entries()) {
       const before = Object.hasOwn(known, id) ? known[id] : undefined;
-      if (before?.hourMs === hourMs) continue;
-      const bytes = await measure();
+      const bytes = sizes[index];
       const kib = bytes === undefined ? before?.kib : Math.ceil(bytes / 1_024);
       if (kib === undefined) continue;
       using _permit = await this.#lock.acquire();

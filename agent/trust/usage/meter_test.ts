@@ -189,11 +189,7 @@ Deno.test("a volume counts once in each hour, also if two nodes report it", asyn
   using bench = await new Bench().start();
   let measured = 0;
   const count = (bytes: number | undefined) =>
-    bench.meter.countVolumes([{
-      id: "v",
-      name: "shop",
-      measure: () => (measured++, Promise.resolve(bytes)),
-    }]);
+    bench.meter.countVolumes([{ id: "v", name: "shop" }], () => (measured++, Promise.resolve([bytes])));
   await count(GIB);
   await count(5 * GIB);
   assert.equal(measured, 1);

@@ -4,7 +4,7 @@ import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -42,25 +42,40 @@ export async function measureVolumes(
   meter: Meter,
   sources: UsageSources & { signal: AbortSignal },
 ): Promise<void> {
-  const { manager, apps, signal, log } = sources;
+  const { manager, apps } = sources;
   const volumes = await manager.volumes();
   const declared = new Map<string, string>();
   for (const [application, { claims }] of volumes.length > 0 ? apps.directories.all() : []) {
     for (const id of claims?.declaredVolumeIds ?? []) declared.set(id, application);
   }
-  await meter.countVolumes(volumes.map(({ id, name, path, workload }) => {
+  const counted = volumes.map(({ id, name, path, workload }) => {
     const workloadId = workloadOfVolume(name);
     const owner = workloadId === undefined
       ? declared.get(id) ?? ownerByName(setAsideFrom(name) ?? name)
       : nameOfWorkload(sources, workloadId) ?? usageName(workloadId, { name: workload });
-    const measure = async () => {
-      try {
-        return path === undefined ? undefined : await volumeSize(path, signal);
-      } catch (error) {
-        signal.throwIfAborted();
-        log.warn("cannot measure the size of a volume", { name, error: reasonOf(error) });
-      }
-    };
-    return { id, name: owner, measure };
-  }));
+    return { id, name: owner, path };
+  });
+  await meter.countVolumes(counted, async (due) => {
+    const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
+    return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
+  });
+}
+
+/** Returns the sizes of volumes by their paths. Leaves out the volumes that cannot be measured. */
+export async function readableSizes(
+  paths: readonly string[],
+  { signal, log }: { signal: AbortSignal; log: Log },
+): Promise<Map<string, number>> {
+  try {
+    return await volumeSizes(paths, signal);
+  } catch (error) {
+    signal.throwIfAborted();
+    if (paths.length === 1) {
+      log.warn("cannot measure the size of a volume", { path: paths[0], error: reasonOf(error) });
+      return new Map();
+    }
+    const sizes: [string, number][] = [];
+    for (const path of paths) sizes.push(...await readableSizes([path], { signal, log }));
+    return new Map(sizes);
+  }
 }
