@@ -5,7 +5,7 @@ import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
 import type { VolumeBackup } from "../../storage/backups/consistent_backup.ts";
 import { isHash } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
-import { Restic } from "../../storage/backups/restic.ts";
+import { Restic, type ResticNode } from "../../storage/backups/restic.ts";
 import { withLastingLocks } from "./lasting_locks.ts";
 import type { Target } from "./target.ts";
 import type { TargetRepository } from "./target_repository.ts";
@@ -39,23 +39,31 @@ export class Staging {
   #newest = new Map<string, VolumeBackup>();
 
   private constructor(
-    { target, resticProcesses }: TargetRepository,
-    { dir, diskReserve }: StagingOptions,
+    { target }: TargetRepository,
+    { dir, diskReserve, restic }: StagingOptions & { restic: Restic },
   ) {
     const repository = stagingName(target);
     this.#dir = dir;
     this.#store = new RepositoryStore(`${dir}/staging`, { reserve: diskReserve });
-    this.restic = new Restic(`${dir}/staging/cache`, { resticProcesses });
+    this.restic = restic;
     this.path = `${this.#store.dir}/${repository}`;
     const files = withLastingLocks(this.#store.files(repository));
     this.access = { repository, files, password: target.recoveryKey };
+  }
+
+  /** Returns a runner for {@linkcode open}. Reusing it for all backups saves restic the derivation of the key. */
+  static createRestic({ dir, resticProcesses }: StagingOptions & ResticNode): Restic {
+    return new Restic(`${dir}/staging/cache`, { resticProcesses });
   }
 
   /**
    * Opens the staging repository for a target. Creates it if necessary, replacing any staging repository for
    * another target.
    */
-  static async open(target: TargetRepository, options: StagingOptions): Promise<Staging> {
+  static async open(
+    target: TargetRepository,
+    options: StagingOptions & { restic: Restic },
+  ): Promise<Staging> {
     const staging = new Staging(target, options);
     const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
     if (newest === undefined) {

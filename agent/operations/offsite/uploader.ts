@@ -17,7 +17,7 @@ import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { backUpConsistently, type BackupNode } from "../../storage/backups/consistent_backup.ts";
 import { type Participant, takePart } from "../../storage/backups/lockstep.ts";
-import type { ResticNode } from "../../storage/backups/restic.ts";
+import type { Restic, ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupWith } from "../../spec/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
@@ -58,6 +58,7 @@ export class Uploader implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #late = new LateWork();
+  readonly #restic: Restic;
   /** The staging repository of the latest backup, which background work may still be using. */
   #staging: Staging | undefined;
   /** The newest snapshot of each volume, by volume name, with the label of the backup that requested it. */
@@ -66,6 +67,7 @@ export class Uploader implements AsyncDisposable {
 
   constructor(options: UploaderOptions) {
     this.#options = options;
+    this.#restic = Staging.createRestic(options);
   }
 
   /**
@@ -200,7 +202,9 @@ export class Uploader implements AsyncDisposable {
       await this.#late.cancel();
       this.#staged.clear();
     }
-    if (this.#late.isEmpty) this.#staging = await Staging.open(repository, this.#options);
+    if (this.#late.isEmpty) {
+      this.#staging = await Staging.open(repository, { ...this.#options, restic: this.#restic });
+    }
     return this.#staging!;
   }
 
