@@ -56,11 +56,14 @@ export async function measureSubject(subject: Subject, effort: Effort): Promise<
   return results;
 }
 
-async function startSystems({ rows, nodes = 1 }: Subject, owned: AsyncDisposableStack): Promise<System[]> {
+async function startSystems(
+  { rows, nodes = 1, hasBuilder }: Subject,
+  owned: AsyncDisposableStack,
+): Promise<System[]> {
   const names = new Set<SystemName>(["hypercore", ...rows.map(({ beside }) => beside.system)]);
   if (programOf("earlier") === undefined) names.delete("earlier");
   const systems: System[] = [];
-  for (const name of names) systems.push(await startSystem(name, { owned, nodes }));
+  for (const name of names) systems.push(await startSystem(name, { owned, nodes, hasBuilder }));
   if (rows.some(({ via }) => via === "dashboard")) await startBrowser(systems[0]);
   return systems;
 }

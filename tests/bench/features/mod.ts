@@ -10,6 +10,7 @@ import { report } from "./report.ts";
 import type { Subject } from "./row.ts";
 import { ACCESS } from "./subjects/access.ts";
 import { BACKUPS } from "./subjects/backups.ts";
+import { BUILDS } from "./subjects/builds.ts";
 import { CLUSTER } from "./subjects/cluster.ts";
 import { CONTAINERS } from "./subjects/containers.ts";
 import { FILES } from "./subjects/files.ts";
@@ -26,6 +27,7 @@ import { programOf } from "./systems.ts";
 const SUBJECTS: readonly Subject[] = [
   STREAMS,
   IMAGES,
+  BUILDS,
   FILES,
   FOLLOWERS,
   STATUS,

@@ -18,6 +18,9 @@ cli() { "$PROGRAM" "$@"; }
 # `hypercore` or `docker compose`.
 compose() { if is_docker; then cli compose "$@"; else cli "$@"; fi; }
 
+# `docker` with the engine for builds, in a subject that has one.
+builder() { docker --host "$BUILDER" "$@"; }
+
 # Starts the project in the working directory, with all the access that it asks for.
 up() { compose up --detach --wait "$@" ${CONSENT:+"$CONSENT"}; }
 

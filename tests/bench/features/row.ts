@@ -14,6 +14,8 @@ export interface Subject {
   unit: string;
   /** Number of Hypercore's nodes; 1 by default. */
   nodes?: number;
+  /** Whether each system also has a Docker engine for builds, which scripts call as `builder`. Its CPU time counts. */
+  hasBuilder?: boolean;
   /** Starts servers that the rows need, which `owned` disposes. Returns what writes new input before each round of a row. */
   serve?: (systems: readonly System[], owned: AsyncDisposableStack) => Promise<Generate>;
   /** Runs on each system before the rows of a size. */

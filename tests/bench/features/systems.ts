@@ -1,3 +1,5 @@
+import { dirname } from "node:path";
+import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { cgroupPids, cpuCgroupDir, cpuSecondsOf, removeCgroup } from "../../support/cgroup.ts";
 import { killAndWait } from "../../e2e/support/processes.ts";
@@ -39,7 +41,7 @@ export function programOf(name: "hypercore" | "earlier"): string | undefined {
 /** Starts a system in networks of its own. `owned` takes what must be disposed. */
 export async function startSystem(
   name: SystemName,
-  { owned, nodes }: { owned: AsyncDisposableStack; nodes: number },
+  { owned, nodes, hasBuilder }: { owned: AsyncDisposableStack; nodes: number; hasBuilder?: boolean },
 ): Promise<System> {
   const dir = await makeStateDir("hc-features-");
   owned.defer(() => Deno.remove(dir, { recursive: true }));
@@ -48,6 +50,13 @@ export async function startSystem(
   const { host, env, namespaces } = name === "docker"
     ? await startDocker(owned, wrapper)
     : await startNodes(owned, { wrapper, nodes, program: programOf(name)! });
+  if (hasBuilder) {
+    const builder = await startDocker(owned, wrapper);
+    namespaces.push(...builder.namespaces);
+    env.BUILDER = builder.env.DOCKER_HOST;
+    env.DOCKER_CONFIG ??= builder.env.DOCKER_CONFIG;
+    env.PATH = `${dirname(builder.env.PROGRAM)}:${helperEnvironment().PATH}`;
+  }
   owned.defer(async () => {
     for (const pid of [cgroups.client, cgroups.other].flatMap(cgroupPids)) await killAndWait(pid);
   });

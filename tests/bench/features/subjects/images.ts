@@ -3,6 +3,7 @@ import { busyboxImage, dockerArchiveTar } from "../../../support/images.ts";
 import { startRegistry } from "../../../support/registry.ts";
 import { docker, type Generate, type Job, type Subject } from "../row.ts";
 import type { System } from "../systems.ts";
+import { CHECK, STOP_FIRST } from "./projects.ts";
 
 const REGISTRY = "127.0.0.1:5000";
 const NAME = `${REGISTRY}/bench/$ID:1`;
@@ -34,6 +35,13 @@ export const IMAGES: Subject = {
     { name: "ctr-pull-layers", ...CTR_PULL, beside: docker(PULL) },
     { name: "image-load", ...LOAD, beside: docker(), target: 1.5 },
     { name: "ctr-load", ...CTR_LOAD, beside: docker(LOAD) },
+    {
+      name: "update",
+      prepare: `cli image load <../image.tar; echo "box: ${STOP_FIRST}, ${CHECK}" | project; up`,
+      run: `cli update "$SET/box" --image ${NAME}`,
+      check: `same "$(compose exec -T box sh -c 'cat /data* | wc -c')" $((N << 20)); compose down`,
+      beside: docker({ run: `sed -i "s|$IMAGE|${NAME}|" compose.yaml; up` }),
+    },
     {
       name: "image-remove",
       prepare: "cli image load <../image.tar",

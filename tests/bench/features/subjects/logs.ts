@@ -3,6 +3,11 @@ import { docker, type Subject } from "../row.ts";
 const ALL_LINES = 'has_many "$N" "$SET-[0-9]+ "';
 const NAMES = `'{"names": ["'$SET'"]}'`;
 const SOCKET_LOGS = 'socket "/containers/$SET-writer-1/logs?stdout=1"';
+/** Starts a container that prints the lines once it has read a line of input, and then exits. */
+const WAITING = `options=(--name "$ID" --memory 64m --interactive --restart no "$IMAGE")
+  command=(sh -c 'read -r line; cat /lines')
+  if is_docker; then cli run --detach "\${options[@]}" "\${command[@]}"; else cli spawn "\${options[@]}" -- "\${command[@]}"; fi
+  cli cp lines "$ID:/lines"`;
 
 /** A stored log with lines of about 100 bytes. */
 export const LOGS: Subject = {
@@ -22,6 +27,14 @@ export const LOGS: Subject = {
     { name: "logs", run: "compose logs", check: ALL_LINES, beside: docker() },
     { name: "logs-with-times", run: "compose logs --timestamps", check: ALL_LINES, beside: docker() },
     { name: "logs-tail", run: "compose logs --tail 10", check: 'has "$SET-$N "', beside: docker() },
+    {
+      name: "attach",
+      prepare: WAITING,
+      // The input stays open, because Docker's client leaves at its end.
+      run: 'cli attach "$ID" < <(echo; exec sleep infinity 2>&-); kill $!',
+      check: `${ALL_LINES}; cli rm --force "$ID"`,
+      beside: docker(),
+    },
     {
       name: "logs-json",
       via: "JSON",

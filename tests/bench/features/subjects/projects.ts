@@ -1,9 +1,10 @@
 import { docker, type Subject } from "../row.ts";
 
 /** As in Compose. By default the old replicas would stop only after the command. */
-const STOP_FIRST = "deploy: {update_config: {order: stop-first}}";
+export const STOP_FIRST = "deploy: {update_config: {order: stop-first}}";
 /** A single check, without which each update would watch the new replicas for ten seconds. */
-const CHECK = "healthcheck: {test: [CMD, sh, -c, exit], interval: 1h, start_period: 1m, start_interval: 1s}";
+export const CHECK =
+  "healthcheck: {test: [CMD, sh, -c, exit], interval: 1h, start_period: 1m, start_interval: 1s}";
 /** Writes the project. Its services have the round's name in a variable. */
 const WRITE =
   `for each in $(seq "$N"); do echo "s$each: environment: {ROUND: $ID}, ${STOP_FIRST}, ${CHECK}"; done | project`;
