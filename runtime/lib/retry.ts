@@ -37,7 +37,7 @@ export async function retry<T>(attempt: () => T | Promise<T>, policy: RetryPolic
 /** Parses `Retry-After` to milliseconds (RFC 9110 §10.2.3): seconds or a date. */
 export function parseRetryAfter(value: string | null, nowMs: number): number | undefined {
   if (value === null) return undefined;
-  if (/^\d{1,9}$/.test(value.trim())) return Number(value.trim()) * 1000;
+  if (/^\d+$/.test(value.trim())) return Number(value.trim()) * 1000;
   const at = Date.parse(value);
   return Number.isNaN(at) ? undefined : Math.max(0, at - nowMs);
 }
