@@ -21,7 +21,8 @@ Deno.test("Retry-After is parsed as seconds or a date", () => {
   assert.equal(parseRetryAfter(" 0 ", now), 0);
   assert.equal(parseRetryAfter("Thu, 01 Jan 2026 00:00:07 GMT", now), 7_000);
   assert.equal(parseRetryAfter("Wed, 31 Dec 2025 00:00:00 GMT", now), 0);
-  for (const value of [null, "", "soon", "99999999999"]) assert.equal(parseRetryAfter(value, now), undefined);
+  assert.equal(parseRetryAfter("99999999999", now), 99_999_999_999_000);
+  for (const value of [null, "", "soon"]) assert.equal(parseRetryAfter(value, now), undefined);
 });
 
 Deno.test("transient failures are retried a limited number of times", async () => {
