@@ -1,6 +1,6 @@
 import { createHash, timingSafeEqual } from "node:crypto";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
+import { makeDirectory, requirePrivate, writeAtomically } from "../../runtime/lib/files.ts";
 import { decodeText } from "../../runtime/lib/text_files/decode.ts";
 
 /** Name of the token file in the data directory. */
@@ -49,10 +49,7 @@ export function isSameToken(given: string, wanted: string): boolean {
 async function readToken(path: string): Promise<string | undefined> {
   let text: string;
   try {
-    const { mode } = await Deno.lstat(path);
-    if (mode !== null && (mode & 0o077) !== 0) {
-      throw new Error("other users can read it; its mode must be 0600");
-    }
+    requirePrivate(await Deno.lstat(path));
     text = decodeText(await Deno.readFile(path)).trim();
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return undefined;

@@ -14,12 +14,11 @@ import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Apps } from "../apps/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
-import type { StorageSubsystem } from "../storage/mod.ts";
+import type { StorageOptions, StorageSubsystem } from "../storage/mod.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
 import { requireOpen } from "../subsystem.ts";
 import type { WorkloadApps, WorkloadCluster } from "../workloads/context.ts";
 import type { openOperations } from "../operations/mod.ts";
-import type { StorageOptions } from "../storage/mod.ts";
 
 export interface LaterCluster extends WorkloadCluster {
   subnets: Pick<Subnets, "isAddressOf" | "claimed">;

@@ -56,7 +56,6 @@ export {
 export { portKey } from "./ports.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export type { NameClient, NameTable } from "./names/table.ts";
-export { parseNetwork } from "./routing/forwarded.ts";
 export { AccessLogFile } from "./telemetry/access_log_file.ts";
 export { percentileMs, sumByWorkload } from "./telemetry/counters.ts";
 export type * from "./types.ts";

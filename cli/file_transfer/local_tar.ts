@@ -1,4 +1,5 @@
 import { inLargeChunks, TAR_RECORD_SIZE } from "../../runtime/lib/chunks.ts";
+import { killChild } from "../../runtime/lib/command.ts";
 import { printable } from "../output/mod.ts";
 
 /** Command prefix that removes CAP_MKNOD, so that tar cannot create device nodes from a workload's archive. */
@@ -34,7 +35,7 @@ export async function extract(
   } catch (error) {
     // BrokenPipe means that tar exited before it read all input. The reason is on its standard error.
     if (!(error instanceof Deno.errors.BrokenPipe)) {
-      kill(child);
+      killChild(child);
       await Promise.all([child.status, errors, writer.abort().catch(() => {})]); // Ignore errors of `abort`, which fails if tar has already exited.
       throw error;
     }
@@ -85,7 +86,7 @@ async function* outputOf(child: Deno.ChildProcess): AsyncGenerator<Uint8Array<Ar
     yield* inLargeChunks(child.stdout, { fills: true });
     check(await child.status, await errors);
   } finally {
-    kill(child);
+    killChild(child);
     await child.status;
   }
 }
@@ -96,15 +97,6 @@ function run(
 ): Deno.ChildProcess {
   const command = { args, env: { LC_ALL: "C" }, stdin, stdout: "piped", stderr: "piped", signal } as const;
   return new Deno.Command(program, command).spawn();
-}
-
-function kill(child: Deno.ChildProcess): void {
-  try {
-    child.kill("SIGKILL");
-  } catch (error) {
-    // Both errors mean that the process has already exited.
-    if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
-  }
 }
 
 /** Throws an Error if tar has failed. Exit code 1 only means that files changed while tar read them. */

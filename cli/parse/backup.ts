@@ -39,7 +39,7 @@ export function parseAppBackup(text: string): BackupFields {
   return text === "off" ? { everySeconds: 0, stores: 0, keep: 0 } : parseBackupPolicy(text);
 }
 
-function parseIntervalSeconds(text: string): number {
+export function parseIntervalSeconds(text: string): number {
   return Math.floor(
     parseDuration(text, { minMs: MIN_BACKUP_SECONDS * 1000, maxMs: MAX_BACKUP_SECONDS * 1000 }) / 1000,
   );

@@ -5,8 +5,10 @@ import {
   decodePing,
   encodeAck,
   encodeIndirectPing,
+  encodeNack,
+  encodePing,
+  encodeSuspect,
 } from "../codec/messages.ts";
-import { encodeNack, encodePing, encodeSuspect } from "../codec/messages.ts";
 import type { MsgpackReader } from "../codec/msgpack_reader.ts";
 import type { AliveRecord } from "../codec/alive_cache.ts";
 import { NodeState, type Ping } from "../codec/types.ts";

@@ -1,7 +1,6 @@
 import type { DecodeError } from "../codec/error.ts";
 import { encodeAck, encodePing } from "../codec/messages.ts";
-import type { StreamMessage } from "../codec/stream.ts";
-import { encodeUserStream } from "../codec/stream.ts";
+import { encodeUserStream, type StreamMessage } from "../codec/stream.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Context } from "./context.ts";
 import type { Node } from "./node.ts";

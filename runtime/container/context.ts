@@ -9,7 +9,7 @@ import type { Network } from "../network/contract.ts";
 import type { Shares } from "../volumes/shares.ts";
 import type { DockerSockets } from "../volumes/docker_sockets.ts";
 import type { RamFiles } from "../volumes/ram_files.ts";
-import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
+import type { EnsureOptions, UnpackedImage } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
 import { sleep } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
@@ -102,31 +102,6 @@ export interface Images {
   readonly reclaim?: Reclaim;
   /** Returns an unpacked image, pulling it if necessary. */
   ensure(reference: string, options: EnsureOptions): Promise<UnpackedImage>;
-}
-
-/** An image whose layers are unpacked into snapshots. */
-export interface UnpackedImage {
-  /** Canonical name, such as `docker.io/library/nginx:1`. */
-  name: string;
-  digest: string;
-  /** Chain id of the image's layers. It is also the name of the committed snapshot on which containers are based. */
-  chainId: string;
-  /** The `config` object of the image configuration. */
-  config: ImageConfig;
-}
-
-/** The fields of an OCI image configuration's `config` object that are needed to run a container. */
-export interface ImageConfig {
-  readonly User?: string;
-  readonly Env?: readonly string[] | null;
-  readonly Entrypoint?: readonly string[] | null;
-  readonly Cmd?: readonly string[] | null;
-  readonly WorkingDir?: string;
-  readonly StopSignal?: string;
-  /** Volumes that the image declares, keyed by mount path. */
-  readonly Volumes?: Readonly<Record<string, unknown>> | null;
-  readonly ExposedPorts?: Readonly<Record<string, unknown>>;
-  readonly Healthcheck?: ImageHealthcheck;
 }
 
 /** Returns containerd's record of a container; undefined if there is none. */

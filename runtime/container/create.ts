@@ -4,6 +4,7 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions } from "../engine.ts";
+import type { UnpackedImage } from "../image/mod.ts";
 import type { ContainerNetwork } from "../network/contract.ts";
 import type { MountedFiles } from "../volumes/ram_files.ts";
 import { execStartError, isCommandError } from "../io/exec_error.ts";
@@ -12,7 +13,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 import { filesInMemory, hasDockerSocket, type PreparedMounts } from "../volumes/container_mounts.ts";
-import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
+import { type EngineContext, findContainer, snapshotKey } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
 import {

@@ -1,10 +1,11 @@
 import { inLease } from "../containerd/client.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
+import type { UnpackedImage } from "../image/mod.ts";
 import { openRoot } from "../trees/foreign_trees.ts";
 import { layerDirectory } from "../image/unpack.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { IMAGE_ENTRY } from "../volumes/names.ts";
-import type { EngineContext, UnpackedImage } from "./context.ts";
+import type { EngineContext } from "./context.ts";
 
 /** Read-only snapshots of the images that a container mounts. */
 export interface ImageViews {

@@ -8,7 +8,7 @@ import type { MountedFiles } from "../volumes/ram_files.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { mergeEnv, type SpecMount } from "../oci/spec.ts";
-import { mountsOf } from "../volumes/container_mounts.ts";
+import { filesInMemory, hasDockerSocket, mountsOf } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, ownAddress } from "./network_modes.ts";
@@ -25,7 +25,6 @@ import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
-import { filesInMemory, hasDockerSocket } from "../volumes/container_mounts.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Result of restarting a container with {@linkcode restartContainer}. */

@@ -5,6 +5,7 @@ import { createGunzip, createZstdDecompress } from "node:zlib";
 import { extract } from "tar-stream";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { mapError } from "../lib/streams.ts";
 
 /** An entry of an image archive. */
 export type ArchiveEntry =
@@ -51,7 +52,10 @@ export async function* readArchive(
           kind: "file",
           path,
           size,
-          data: entryData(entry as unknown as AsyncIterable<Uint8Array>, signal),
+          data: mapError(
+            entry as unknown as AsyncIterable<Uint8Array>,
+            (error) => archiveError(error, signal),
+          ),
         };
       } else if (type === "symlink" || type === "link") {
         const base = type === "symlink" ? path.split("/").slice(0, -1).join("/") : "";
@@ -68,18 +72,6 @@ export async function* readArchive(
   }
   if (entries === 0) {
     throw new RuntimeError("invalid", "Cannot load the image archive: it is empty or not a tar");
-  }
-}
-
-/** Yields the data of an entry and converts errors to RuntimeErrors. */
-async function* entryData(
-  data: AsyncIterable<Uint8Array>,
-  signal: AbortSignal | undefined,
-): AsyncIterable<Uint8Array> {
-  try {
-    yield* data;
-  } catch (error) {
-    throw archiveError(error, signal);
   }
 }
 

@@ -49,13 +49,13 @@ import { ImageSpace } from "./space.ts";
 import { AbortScope, SingleFlight, sleep } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
-export { type Credentials, type CredentialStore, dockerConfigCredentials, dockerConfigFile } from "./auth.ts";
+export { type Credentials, dockerConfigCredentials, dockerConfigFile } from "./auth.ts";
 export type { LoadOptions } from "./load.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
 export type { SharedLogins } from "./logins.ts";
-export { type ImageConfig, isDigest } from "./manifest.ts";
+export { isDigest } from "./manifest.ts";
 export type { RemoveUnusedOptions } from "./records.ts";
-export { isInRepository, parseReference, parseRegistry, type Reference, repositoryOf } from "./reference.ts";
+export { isInRepository, parseReference, repositoryOf } from "./reference.ts";
 export { StallGuard } from "./retry.ts";
 export type * from "../contract/images.ts";
 

@@ -1,6 +1,7 @@
 import type { LogOptions, LogPart } from "../engine.ts";
 import { AbortScope } from "../lib/async.ts";
 import { MAX_TIMER_MS } from "../lib/changes.ts";
+import { readExactly, readInto } from "../lib/streams.ts";
 import { errorFromIo } from "./io_error.ts";
 import type { LogFile, LogMark } from "./log_file.ts";
 
@@ -126,8 +127,7 @@ async function lineStartAt(log: LogFile, offset: number): Promise<number> {
   if (offset <= log.base) return log.base;
   using file = await openForReading(log.path);
   await file.seek(offset - 1, Deno.SeekMode.Start);
-  const before = new Uint8Array(1);
-  const isLineStart = await readFully(file, before) && before[0] === NEWLINE;
+  const isLineStart = (await readExactly(file, 1))?.[0] === NEWLINE;
   return isLineStart ? offset : await startOf(log, file, offset, 1);
 }
 
@@ -170,7 +170,7 @@ async function startOf(log: LogFile, file: Deno.FsFile, end: number, lines?: num
     const blockStart = Math.max(log.base, blockEnd - block.length);
     await file.seek(blockStart, Deno.SeekMode.Start);
     const bytes = block.subarray(0, blockEnd - blockStart);
-    if (!await readFully(file, bytes)) break;
+    if (await readInto(file, bytes) < bytes.length) break;
     let at = bytes.length;
     // The newline that ends the last line does not start another one.
     if (blockEnd === end && bytes[at - 1] === NEWLINE) at--;
@@ -180,15 +180,6 @@ async function startOf(log: LogFile, file: Deno.FsFile, end: number, lines?: num
     blockEnd = blockStart;
   }
   return Math.min(log.base, end);
-}
-
-async function readFully(file: Deno.FsFile, into: Uint8Array): Promise<boolean> {
-  for (let filled = 0; filled < into.length;) {
-    const read = await file.read(into.subarray(filled));
-    if (read === null) return false;
-    filled += read;
-  }
-  return true;
 }
 
 export interface DatedLogOptions extends LogOptions {

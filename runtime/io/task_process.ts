@@ -1,6 +1,5 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import type { ContainerdClient } from "../containerd/client.ts";
-import { NO_TIMEOUT } from "../containerd/client.ts";
+import { type ContainerdClient, NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
 import { AbortScope, sleep } from "../lib/async.ts";

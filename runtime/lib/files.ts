@@ -96,7 +96,7 @@ export async function makeDirectory(path: string, { mode }: { mode?: number } = 
   for (const dir of missing) await syncDirectory(dirname(dir));
 }
 
-function isMissing(path: string): Promise<boolean> {
+export function isMissing(path: string): Promise<boolean> {
   return Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
 }
 
@@ -240,5 +240,12 @@ export function ignoreMissing(error: unknown): undefined {
   // Also check the code, because the errors of `node:fs` are not instances of Deno's error classes.
   if (!(error instanceof Deno.errors.NotFound) && (error as NodeJS.ErrnoException)?.code !== "ENOENT") {
     throw error;
+  }
+}
+
+/** Throws an Error if anyone but its owner has access to a file. */
+export function requirePrivate({ mode }: Pick<Deno.FileInfo, "mode">): void {
+  if (mode !== null && (mode & 0o077) !== 0) {
+    throw new Error("other users can read it; its mode must be 0600");
   }
 }

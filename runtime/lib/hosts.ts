@@ -2,7 +2,7 @@ import { isIpv4 } from "./ipv4.ts";
 
 /** Formats an address as `host:port`, with brackets around an IPv6 host. */
 export function formatHostPort({ host, port }: { host: string; port: number }): string {
-  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
+  return `${urlHost(host)}:${port}`;
 }
 
 /** Reports whether a host is `localhost`, or a loopback address in canonical form. */
@@ -36,3 +36,8 @@ export function isHostName(text: string): boolean {
  * unassigned by IANA, and only privileged processes can bind it.
  */
 export const NAME_SERVER_PORT = 60;
+
+/** Returns a host as it is written in a URL: an IPv6 address in brackets. */
+export function urlHost(host: string): string {
+  return host.includes(":") ? `[${host}]` : host;
+}

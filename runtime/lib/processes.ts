@@ -58,3 +58,9 @@ export function directoryForChild(): string | undefined {
     return Deno.build.os === "linux" ? FALLBACK_DIRECTORY : undefined;
   }
 }
+
+/** Reports whether this process has the capability with the number `bit`. */
+export function hasCapability(bit: bigint): boolean {
+  const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
+  return (BigInt(`0x${effective}`) >> bit & 1n) === 1n;
+}

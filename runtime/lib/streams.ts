@@ -9,12 +9,18 @@ export async function readExactly(
   length: number,
 ): Promise<Uint8Array<ArrayBuffer> | undefined> {
   const bytes = new Uint8Array(length);
-  for (let at = 0; at < length;) {
+  return await readInto(source, bytes) === length ? bytes : undefined;
+}
+
+/** Fills `bytes` from a file or connection. Returns the number of bytes read, which is lower if the source ends first. */
+export async function readInto(source: Pick<Deno.Conn, "read">, bytes: Uint8Array): Promise<number> {
+  let at = 0;
+  while (at < bytes.length) {
     const count = await source.read(bytes.subarray(at));
-    if (count === null) return undefined;
+    if (count === null) break;
     at += count;
   }
-  return bytes;
+  return at;
 }
 
 /**

@@ -3,6 +3,7 @@ import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
 import { type DiskLevel, diskLevelOf } from "../kernel/disk_level.ts";
 import { readCounters, readIfThere } from "../kernel/kernel_files.ts";
+import { hasCapability } from "../lib/processes.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { touchAndSync } from "../trees/perl_calls.ts";
 import { sleep, untilAborted } from "../lib/async.ts";
@@ -287,7 +288,12 @@ export class FileSystem {
     if (!this.isMounted) return undefined;
     const [{ filledBytes }, options] = await Promise.all([readSuperblock(this.#loopDevice), this.#options()]);
     const isDamaged = options.includes(DAMAGED);
-    return { filledBytes, isDamaged, growsMounted: mayGrowMounted(), dataMode: dataModeOf(options) };
+    return {
+      filledBytes,
+      isDamaged,
+      growsMounted: hasCapability(CAP_SYS_RESOURCE),
+      dataMode: dataModeOf(options),
+    };
   }
 
   /**
@@ -566,11 +572,6 @@ export async function requireFiles(root: ForeignFile): Promise<void> {
     "precondition",
     `Cannot mount a mirrored volume: "${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`,
   );
-}
-
-function mayGrowMounted(): boolean {
-  const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
-  return (BigInt(`0x${effective}`) >> CAP_SYS_RESOURCE & 1n) === 1n;
 }
 
 function dataModeOf(options: readonly string[]): DataMode | undefined {

@@ -4,9 +4,8 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
 import { addedCapabilities, rootCapabilities } from "./capabilities.ts";
 import type { ImageProcess } from "./image_config.ts";
-import { type Architecture, defaultSeccomp } from "./seccomp.ts";
+import { type Architecture, defaultSeccomp, type SpecSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
-import type { SpecSeccomp } from "./seccomp.ts";
 import type { SpecUser } from "./user.ts";
 
 /** Minimum memory limit of a container, in bytes. runc's init process cannot start with less. */

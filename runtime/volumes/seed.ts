@@ -1,10 +1,10 @@
 /** Seeds volumes with their initial content: the files of an image, or a file of the project. */
 
-import { posix } from "node:path";
+import { dirname, posix } from "node:path";
 import { createReadStream } from "node:fs";
-import { dirname } from "node:path";
 import { buffer } from "node:stream/consumers";
 import type { RamFile } from "../contract/container_options.ts";
+import { sha256Hex } from "../lib/digests.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -20,7 +20,7 @@ import {
 } from "../lib/files.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
-import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
+import { isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
 
 /**
  * Number of bytes that are read from a file in a volume, to compare it with the project file that was
@@ -126,7 +126,7 @@ export async function seedFile(
   if (present !== undefined && mark.startsWith(markOf(file))) return;
   const found = present && await describe(present);
   const wasWritten = found !== undefined && isWritten(found, mark);
-  const isEqual = found?.content === contentDigest(file.data);
+  const isEqual = found?.content === sha256Hex(file.data);
   const setAccess = async (path: string) => {
     await Deno.chown(path, file.uid, file.gid);
     await Deno.chmod(path, file.mode);
@@ -179,7 +179,7 @@ async function describe({ path }: ForeignFile): Promise<{ content: string }> {
   const { isFile } = await Deno.stat(path);
   if (!isFile) return { content: "" };
   const data = await buffer(createReadStream(path, { end: COMPARED_BYTES }));
-  return { content: contentDigest(data) };
+  return { content: sha256Hex(data) };
 }
 
 async function copy(

@@ -9,8 +9,8 @@
  * content into the project, so that a rollback to older project files does not overwrite the service's data.
  */
 
-import { createHash } from "node:crypto";
 import type { RamFile } from "../contract/container_options.ts";
+import { sha256Hex } from "../lib/digests.ts";
 
 /** Content, owner and mode of a project's file that a deployment writes into a volume. */
 export type SeededFile = Pick<RamFile, "data" | "uid" | "gid" | "mode">;
@@ -24,26 +24,21 @@ export function markName(name: string): string {
 }
 
 export function markOf(file: SeededFile, { wasWritten = false } = {}): string {
-  return `${contentDigest(file.data)} ${accessText(file)}${wasWritten ? " written" : ""}`;
+  return `${sha256Hex(file.data)} ${accessText(file)}${wasWritten ? " written" : ""}`;
 }
 
 /** Returns whether a project file's content differs from the content that was last deployed. */
 export function isEdited(file: SeededFile, mark: string): boolean {
-  return !mark.startsWith(contentDigest(file.data));
+  return !mark.startsWith(sha256Hex(file.data));
 }
 
 /**
  * Returns whether a service may have written to a deployed file in a volume. `mark` records what was
- * deployed. `content` is the {@linkcode contentDigest} of the file's current content, or empty if it is not a
+ * deployed. `content` is the {@linkcode sha256Hex} of the file's current content, or empty if it is not a
  * regular file.
  */
 export function isWritten({ content }: { content: string }, mark: string): boolean {
   return mark.endsWith(" written") || !mark.startsWith(`${content} `);
-}
-
-/** Returns the SHA-256 in hexadecimal. */
-export function contentDigest(data: Uint8Array): string {
-  return createHash("sha256").update(data).digest("hex");
 }
 
 function accessText({ uid, gid, mode }: SeededFile): string {

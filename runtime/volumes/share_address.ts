@@ -1,5 +1,7 @@
 /** Addresses of network shares, such as `nfs://10.0.0.5/export/media` or `cifs://nas/My%20Films`. */
 
+import { urlHost } from "../lib/hosts.ts";
+
 /** Types of the network file systems that nodes mount. */
 export const SHARE_TYPES = ["nfs", "nfs4", "cifs", "smb3"];
 
@@ -17,7 +19,7 @@ const ADDRESS = /^(\w+):\/\/(?:\[([\da-f:.]+)\]|([\w.-]+))(\/[^\s\p{Cc}]*)$/iu;
 
 /** Returns the text form of an address. It contains no white space, so that it can be an allowlist entry. */
 export function formatShareAddress({ type, host, path }: ShareAddress): string {
-  return `${type}://${bracketed(host)}${escaped(path)}`;
+  return `${type}://${urlHost(host)}${escaped(path)}`;
 }
 
 /** Returns the address of a directory in a share. `subpath` is a normalized relative path, and may be empty. */
@@ -36,13 +38,9 @@ export function parseShareAddress(text: string): ShareAddress {
 
 /** Returns a share's name in the form that mount(2) expects: `HOST:/PATH` for NFS, `//HOST/PATH` for CIFS. */
 export function deviceOf({ type, host, path }: ShareAddress): string {
-  return type.startsWith("nfs") ? `${bracketed(host)}:${path}` : `//${host}${path}`;
+  return type.startsWith("nfs") ? `${urlHost(host)}:${path}` : `//${host}${path}`;
 }
 
 function escaped(path: string): string {
   return path.replace(/[\s%,]/g, encodeURIComponent);
-}
-
-function bracketed(host: string): string {
-  return host.includes(":") ? `[${host}]` : host;
 }

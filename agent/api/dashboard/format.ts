@@ -73,11 +73,6 @@ export function formatTime(ms: number, nowMs: number): string {
   return day === "Today" ? formatClock(ms) : `${day} ${formatClock(ms)}`;
 }
 
-/** Formats a count with its noun, such as "1 node" or "2 nodes". */
-export function formatCount(count: number, thing: string): string {
-  return `${count} ${thing}${count === 1 ? "" : "s"}`;
-}
-
 /** Maximum number of names that are listed in a sentence. The rest appear as "N more". */
 const MAX_NAMES = 3;
 const LIST = new Intl.ListFormat("en-GB");

@@ -1,7 +1,8 @@
-import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes } from "node:crypto";
+import { createCipheriv, createDecipheriv, createHmac, randomBytes } from "node:crypto";
 import { Mutex } from "async-mutex";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { ignoreMissing, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type AuthHeaders, bearerOf } from "../guard.ts";
 
@@ -148,7 +149,7 @@ export class SessionList {
 
   /** Reports whether the session with the given key is open at `nowMs`. */
   has(key: string, nowMs: number): boolean {
-    return (this.#sessions.get(idOf(key))?.expiresAtMs ?? 0) > nowMs;
+    return (this.#sessions.get(sha256Hex(key))?.expiresAtMs ?? 0) > nowMs;
   }
 
   /** Adds a session, and removes expired ones. */
@@ -156,7 +157,7 @@ export class SessionList {
     for (const [id, { expiresAtMs }] of this.#sessions) if (expiresAtMs <= nowMs) this.#sessions.delete(id);
     const own = [...this.#sessions].filter(([, { client }]) => client === session.client);
     if (own.length >= MAX_BROWSER_SESSIONS) this.#sessions.delete(own[0][0]);
-    this.#sessions.set(idOf(key), session);
+    this.#sessions.set(sha256Hex(key), session);
     return this.#save();
   }
 
@@ -165,7 +166,7 @@ export class SessionList {
    * could still bring the session back.
    */
   async remove(key: string): Promise<void> {
-    if (this.#sessions.delete(idOf(key))) await this.#save();
+    if (this.#sessions.delete(sha256Hex(key))) await this.#save();
   }
 
   #save(): Promise<void> {
@@ -190,16 +191,10 @@ export class SessionList {
       this.#isChanged = true;
       // If the session list cannot be written, delete the outdated file, because it may list a session that
       // has been closed. Deleting works even on a full disk.
-      await Deno.remove(path).catch((error) => {
-        if (!(error instanceof Deno.errors.NotFound)) throw error;
-      });
+      await Deno.remove(path).catch(ignoreMissing);
       await syncDirectory(dataDir);
     }
   }
-}
-
-function idOf(key: string): string {
-  return createHash("sha256").update(key).digest("hex");
 }
 
 /** Lifetime of a login code, in milliseconds. */

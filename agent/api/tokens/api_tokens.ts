@@ -1,4 +1,4 @@
-import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
+import { randomBytes, timingSafeEqual } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import {
   type ApiToken,
@@ -7,6 +7,7 @@ import {
   TokenRecordSchema,
   type UpdateTokenRequest,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { sha256 } from "../../../runtime/lib/digests.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import {
@@ -76,7 +77,7 @@ export class ApiTokens {
     // make its own token impersonate another one, such as the administrator's token that stays valid when
     // that agent's node is revoked.
     if (name !== given!.name || RESERVED.includes(name)) return undefined;
-    const isSame = timingSafeEqual(hashOf(given!.secret), storedHash(known));
+    const isSame = timingSafeEqual(sha256(given!.secret), storedHash(known));
     if (!isSame || isExpired(known.token, this.#nowMs()) || !isRole(role)) return undefined;
     if (scope === "") return { name, role };
     return { name, role, scope, grants: { domains, ports, images }, ...(managesData && { managesData }) };
@@ -96,7 +97,7 @@ export class ApiTokens {
     if (given === undefined || this.#records.get(TOKEN_PREFIX + given.name) !== undefined) return false;
     const value = this.#records.table.get(TOKEN_PREFIX + given.name)?.value;
     const secretHash = storedHash(fromBinary(TokenRecordSchema, value ?? new Uint8Array()));
-    return secretHash.length === HASH_BYTES && timingSafeEqual(hashOf(given.secret), secretHash);
+    return secretHash.length === HASH_BYTES && timingSafeEqual(sha256(given.secret), secretHash);
   };
 
   /**
@@ -135,7 +136,7 @@ export class ApiTokens {
       createdAtMs: BigInt(nowMs),
       expiresAtMs: BigInt(ttlMs === 0 ? 0 : nowMs + ttlMs),
     });
-    await this.#write(token, hashOf(secret));
+    await this.#write(token, sha256(secret));
     return formatToken({ name, secret, pin });
   }
 
@@ -210,10 +211,6 @@ export class ApiTokens {
 }
 
 const HASH_BYTES = 32;
-
-function hashOf(secret: string): Uint8Array<ArrayBuffer> {
-  return new Uint8Array(createHash("sha256").update(secret).digest());
-}
 
 /** Returns the hash of a token's secret, from whichever field has it. */
 function storedHash({ secretHash, limitedSecretHash }: TokenRecord): Uint8Array {

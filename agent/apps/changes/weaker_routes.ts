@@ -7,7 +7,7 @@
 import type { HttpRoute, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
-import { parseNetwork, trustedProxies } from "../../proxy/routing/forwarded.ts";
+import { containsNetwork } from "../../proxy/rules/clients.ts";
 import {
   appliesTo,
   claimOf,
@@ -179,7 +179,7 @@ function lossesAt(
 function lostProtections(old: PathRule, next: PathRule): string[] {
   if (old.isRefused) return ["no longer be blocked"];
   const lost = [];
-  const widened = next.allow.filter((network) => !isInside(network, old.allow));
+  const widened = next.allow.filter((network) => !containsNetwork(old.allow, network));
   if (old.allow.length > 0 && next.allow.length === 0) lost.push("lose its allow list");
   if (old.allow.length > 0 && widened.length > 0) lost.push(`also admit ${widened.join(", ")}`);
   if (old.users.length > 0 && next.users.length === 0) lost.push("lose its password");
@@ -190,14 +190,4 @@ function lostProtections(old: PathRule, next: PathRule): string[] {
     new Set(requestHeaders.map(({ name }) => name.toLowerCase()));
   for (const name of namesOf(old).difference(namesOf(next))) lost.push(`let clients set the header ${name}`);
   return [...lost, ...weakerResponses(old, next)];
-}
-
-/** Whether one of the `networks` contains a whole network. */
-function isInside(network: string, networks: readonly string[]): boolean {
-  const { address, prefix, family } = parseNetwork(network);
-  const wider = networks.filter((each) => {
-    const other = parseNetwork(each);
-    return other.family === family && other.prefix <= prefix;
-  });
-  return trustedProxies(wider)(address);
 }

@@ -4,6 +4,7 @@
  * @module
  */
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import type { NodeAttributes } from "../../cluster/state/constraints.ts";
 import { featureLevelOf, SPARE_LEVEL } from "../../cluster/core/upgrades.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -115,6 +116,5 @@ function requestOf(volume: string, { volumeCopies, volumeMinCopies }: VmSpawnReq
 }
 
 function listOf(names: readonly string[]): string {
-  const more = names.length - MAX_NAMES;
-  return names.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+  return firstOf(names, MAX_NAMES);
 }

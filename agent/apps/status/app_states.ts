@@ -12,6 +12,7 @@ import {
   type ServiceState,
   ServiceStateSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { urlHost } from "../../../runtime/lib/hosts.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isRunning } from "../../cluster/core/instances.ts";
 import { reportedInstance } from "../../cluster/core/reported_instance.ts";
@@ -380,8 +381,4 @@ export class AppUrls {
  */
 function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
   return protocol === "tcp" && hostAddress === undefined;
-}
-
-function urlHost(address: string): string {
-  return address.includes(":") ? `[${address}]` : address;
 }

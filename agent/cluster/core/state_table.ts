@@ -10,6 +10,7 @@ import {
   type StateUpdate,
   StateUpdateSchema,
 } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { PublishedWorkload } from "./broadcast/published_workload.ts";
 import {
   type ClusterMember,
   type Derive,
@@ -355,19 +356,12 @@ function refuse(reason: string): Outcome & { kind: "refused" } {
   return { kind: "refused", reason };
 }
 
-/** A workload in another node's state, with the SHA-256 digest and the size in bytes of its encoded form. */
-export interface KnownWorkload {
-  state: WorkloadState;
-  digest: string;
-  bytes: number;
-}
-
 /** The latest known state of another node, complete and immutable. */
 export interface KnownState extends StateVersion {
   /** The node's published state, without its workloads, tombstones and signature. */
   header: NodeStateResponse;
   hash: bigint;
-  workloads: ReadonlyMap<string, KnownWorkload>;
+  workloads: ReadonlyMap<string, PublishedWorkload>;
   bytes: number;
   /**
    * The tombstones (markers of removed workloads) in the node's last state update. They are stored because
@@ -406,7 +400,7 @@ function nextState(
   const workloads = new Map(old?.workloads);
   let bytes = old?.bytes ?? 0;
   const ids = new Set<string>();
-  const take = (id: string, known: KnownWorkload | undefined) => {
+  const take = (id: string, known: PublishedWorkload | undefined) => {
     ids.add(id);
     bytes += (known?.bytes ?? 0) - (workloads.get(id)?.bytes ?? 0);
     if (known) workloads.set(id, known);

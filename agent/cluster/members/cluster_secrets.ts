@@ -1,6 +1,6 @@
 import type { ClusterKeys } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
 export const SECRETS_FILE = "cluster.keyring";
@@ -38,10 +38,7 @@ export class ClusterSecrets {
   static async open(dataDir: string): Promise<ClusterSecrets> {
     const path = `${dataDir}/${SECRETS_FILE}`;
     try {
-      const { mode } = await Deno.lstat(path);
-      if (mode !== null && (mode & 0o077) !== 0) {
-        throw new Error("other users can read it; its mode must be 0600");
-      }
+      requirePrivate(await Deno.lstat(path));
       return new ClusterSecrets(path, parse(await Deno.readTextFile(path)));
     } catch (cause) {
       if (cause instanceof Deno.errors.NotFound) {

@@ -1,7 +1,7 @@
 import { equalBytes } from "../../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
 export const KEYRING_FILE = "gossip.keyring";
@@ -74,9 +74,7 @@ async function readRing(path: string): Promise<Uint8Array[] | undefined> {
   try {
     const { mode, size, isFile } = await Deno.lstat(path);
     if (!isFile) throw new Error("it is not a file");
-    if (mode !== null && (mode & 0o077) !== 0) {
-      throw new Error("other users can read it; its mode must be 0600");
-    }
+    requirePrivate({ mode });
     if (size > MAX_FILE_BYTES) throw new Error(`it has more than ${MAX_FILE_BYTES} bytes`);
     const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
     if (!Array.isArray(parsed) || parsed.length === 0) throw new Error("it is not a list of keys");

@@ -1,7 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import { fingerprintOf } from "./handshake/transcript.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
 
 /**
  * Name of a PEM file in the data directory. It contains this node's certificate for connections between nodes, and the private key.
@@ -75,9 +75,7 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
   let text: string;
   try {
     const { mode, size } = await Deno.lstat(path);
-    if (mode !== null && (mode & 0o077) !== 0) {
-      throw new Error("other users can read it; its mode must be 0600");
-    }
+    requirePrivate({ mode });
     if (size > MAX_FILE_BYTES) throw new Error(`it has ${size} bytes, the limit is ${MAX_FILE_BYTES}`);
     text = await Deno.readTextFile(path);
   } catch (error) {

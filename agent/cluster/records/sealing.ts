@@ -1,7 +1,7 @@
 import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
+import { sha256 } from "../../../runtime/lib/digests.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordVersion, SignedRecord } from "./core/record.ts";
-import { sha256 } from "./signing.ts";
 
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;

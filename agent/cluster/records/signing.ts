@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256 } from "../../../runtime/lib/digests.ts";
 import type { SignedRecord } from "./core/record.ts";
 
 /** Identity that signs this node's records. */
@@ -34,8 +34,4 @@ export function signedBytes(record: Omit<SignedRecord, "signature">): Uint8Array
 function contentHash({ value, isSealed, contentHash }: Omit<SignedRecord, "signature">): Uint8Array {
   if (value === undefined) return new Uint8Array();
   return isSealed ? contentHash : sha256(value);
-}
-
-export function sha256(bytes: Uint8Array): Uint8Array {
-  return new Uint8Array(createHash("sha256").update(bytes).digest());
 }

@@ -9,6 +9,7 @@ import {
   type AbandonedVolumesOptions,
   endMove,
   listMoves,
+  type NodeLoss,
   type ReceivedMovesOptions,
   restoreAbandoned,
 } from "./node_loss.ts";
@@ -16,7 +17,6 @@ import { callerOf } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { clientName } from "../../rpc/principal.ts";
 import type { LossPlan } from "./core/loss_plan.ts";
-import type { NodeLoss } from "./node_loss.ts";
 import { type CopyReportsOptions, listCopies } from "../check/copy_reports.ts";
 
 /** Returns the API methods for `hypercore node lost`. */

@@ -16,12 +16,11 @@ import { workloadOf } from "../routing/route_table.ts";
 import { loggedRequest } from "../telemetry/access_log.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
-import { CR, joinBytes, putBytes, splice } from "./bytes.ts";
+import { CR, joinBytes, latin1, putBytes, splice } from "./bytes.ts";
 import { moveContent } from "./content.ts";
 import { RequestHead, ResponseHead } from "./head.ts";
 import { REWRITE_SLACK_BYTES, rewriteRequest, rewriteResponse } from "./rewrite.ts";
 import { Http1Router } from "./router.ts";
-import { latin1 } from "./bytes.ts";
 import type { Connection } from "../io/accepting.ts";
 
 const CONSUMED = -1;

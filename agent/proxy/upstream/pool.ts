@@ -4,14 +4,13 @@ import { type HopSessions, keyOfPeer } from "../hop/sessions.ts";
 import { Http2WorkloadConn } from "../http2/workload_conn.ts";
 import { Undelivered } from "../http_error.ts";
 import type { BufferPool } from "../io/buffers.ts";
-import type { Conn, WriteHalf } from "../io/conn.ts";
+import { closeQuietly, type Conn, type WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { FairPool, type PoolSlot, type PoolUser } from "../io/fair_pool.ts";
 import { type Attempt, LocalWorkload, type LocalWorkloads } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
-import { closeQuietly } from "../io/conn.ts";
 
 export interface UpstreamPoolOptions {
   limits: ProxyLimits;

@@ -6,6 +6,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/core/limits.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
@@ -382,10 +383,9 @@ export class OfferRanking {
     let listed = 0;
     const parts: string[] = [];
     for (const [reason, names] of byReason) {
-      const shown = names.slice(0, Math.max(1, MAX_REASONS - listed));
-      listed += shown.length;
-      const more = names.length - shown.length;
-      parts.push(`${shown.join(", ")}${more > 0 ? ` and ${more} more` : ""}: ${reason}`);
+      const limit = Math.max(1, MAX_REASONS - listed);
+      listed += Math.min(limit, names.length);
+      parts.push(`${firstOf(names, limit)}: ${reason}`);
     }
     return refusal(`no node can run it (${parts.join("; ")})`);
   }

@@ -6,14 +6,13 @@ import {
   RestoreBackupRequestSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { findBackedUp } from "./backup_records.ts";
+import { type BackupRecords, findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { forwarded, principalOf } from "../../rpc/principal.ts";
 import { checkNewVolumeName, checkVolumeRole } from "../volumes/managed_directory_access.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import type { BackupRecords } from "./backup_records.ts";
 import type { Backups } from "./backups.ts";
 import type { Restorer } from "./restorer.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";

@@ -1,6 +1,7 @@
 import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isMissing } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -84,14 +85,6 @@ function requireWritable(mounts: readonly ContainerMount[]): void {
 function hostPathsOf(mounts: readonly ContainerMount[]): string[] {
   const sources = mounts.flatMap((mount) => mount.type === "bind" ? posix.resolve("/", mount.source) : []);
   return [...new Set(sources)].filter((path) => !isSystemPath(path));
-}
-
-/**
- * Returns whether a path does not exist. Other errors and symbolic links are left to the code that mounts the
- * path.
- */
-function isMissing(path: string): Promise<boolean> {
-  return Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
 }
 
 function absence(path: string): RuntimeError {

@@ -1,6 +1,6 @@
 import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { ignoreMissing, makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
 import { parseCanonical } from "../../../runtime/lib/json.ts";
 import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
@@ -178,7 +178,7 @@ export async function readIdentity(path: string): Promise<FileIdentity | undefin
   if (info.ino !== before.ino || info.dev !== before.dev) {
     throw new Error("somebody replaced it while it was read");
   }
-  if ((info.mode! & 0o077) !== 0) throw new Error("other users can read it; its mode must be 0600");
+  requirePrivate(info);
   if (info.uid !== Deno.uid() && info.uid !== 0) throw new Error("it belongs to another user");
   if (info.size > MAX_IDENTITY_BYTES) throw new Error(`it is larger than ${MAX_IDENTITY_BYTES} bytes`);
   return FileIdentity.parse(normalizePem(decodeText(await new Response(file.readable).bytes())));

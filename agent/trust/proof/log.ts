@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { writeAll } from "../../../runtime/lib/streams.ts";
+import { readInto, writeAll } from "../../../runtime/lib/streams.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { type CheckpointBody, type ProofTail, ZERO_HASH } from "./body.ts";
 import { entryLine, foldHash, MAX_LINE_BYTES, peekLine, type ProofEntry, signBody } from "./entry.ts";
@@ -350,13 +350,7 @@ function decode(bytes: Uint8Array): string {
 /** Reads `length` bytes from the position of a file, or fewer at its end. */
 export async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
-  let at = 0;
-  while (at < length) {
-    const read = await file.read(bytes.subarray(at));
-    if (read === null) break;
-    at += read;
-  }
-  return bytes.subarray(0, at);
+  return bytes.subarray(0, await readInto(file, bytes));
 }
 
 /**

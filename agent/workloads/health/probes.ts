@@ -1,9 +1,8 @@
 import { Agent, get } from "node:http";
-import type { ContainerEngine, ProcessSession } from "../../../runtime/engine.ts";
+import type { ContainerEngine, ContainerInfo, ProcessSession } from "../../../runtime/engine.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CheckResult } from "./schedule.ts";
-import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { HealthTest } from "../../spec/health_check.ts";
 
 /** Maximum number of characters of the command's output to include in the reason for a failed check. */

@@ -7,6 +7,7 @@ import { trustMachineAuthorities } from "../../../runtime/deno/machine_authoriti
 import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { hasCapability } from "../../../runtime/lib/processes.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { JOURNALS, openJournals, startCleanupProcess } from "../apps/journal/files.ts";
@@ -269,11 +270,6 @@ function disableCoreDumps(): void {
   }
   const result = libc.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   if (result !== 0) throw new Error("Cannot disable core dumps: the kernel rejects the request");
-}
-
-function hasCapability(bit: bigint): boolean {
-  const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
-  return (BigInt(`0x${effective}`) >> bit & 1n) === 1n;
 }
 
 /**

@@ -1,6 +1,7 @@
 import { isSettingName, SETTINGS } from "../../../agent/settings/definitions.ts";
 import { type Setting, SettingsService } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Api, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -98,6 +99,5 @@ function settingJson({ name, values, suspended, differingNodes }: Setting) {
 }
 
 function nodesText(names: readonly string[]): string {
-  const more = names.length - MAX_NAMED_NODES;
-  return names.slice(0, MAX_NAMED_NODES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+  return firstOf(names, MAX_NAMED_NODES);
 }

@@ -8,6 +8,7 @@ import {
   ReadLogsRequestSchema,
   type ReadLogsResponse,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -129,8 +130,7 @@ class MissingNotes {
     const earlier = pending.filter(({ names }) => names.length === 0);
     for (const [reason, group] of Map.groupBy(earlier, ({ reason }) => reason)) {
       const nodes = [...new Set(group.map(({ node }) => node))].sort();
-      const more = nodes.length - MAX_NAMED_NODES;
-      const list = nodes.slice(0, MAX_NAMED_NODES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+      const list = firstOf(nodes, MAX_NAMED_NODES);
       notes.add(`Earlier lines on ${list} may be missing: ${reason}`);
     }
     for (const note of notes) await this.#io.err(`hypercore: ${printable(note, MAX_NOTE_LENGTH)}\n`);

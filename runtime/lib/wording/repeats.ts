@@ -15,9 +15,13 @@ export const MIN_MERGED = 3;
 
 /** Formats a list of names, abbreviated after the first few: `a, b, c and 7 more`. */
 export function someOf(names: Iterable<string>): string {
-  const all = [...new Set(names)].sort();
-  const more = all.length - MAX_NAMES;
-  return all.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+  return firstOf([...new Set(names)].sort(), MAX_NAMES);
+}
+
+/** Like {@linkcode someOf}, but keeps the order and shows up to `limit` names. */
+export function firstOf(names: readonly string[], limit: number): string {
+  const more = names.length - limit;
+  return names.slice(0, limit).join(", ") + (more > 0 ? ` and ${more} more` : "");
 }
 
 /**

@@ -21,7 +21,7 @@ import type { BaseChain } from "./chains.ts";
 import { parseIptables } from "./iptables_listing.ts";
 import { parseNft } from "./nft_listing.ts";
 
-export { type Advice, adviceFor } from "./advice.ts";
+export { adviceFor } from "./advice.ts";
 export { type Block, blocksOf, type Firewall } from "./blocks.ts";
 export {
   compareHostPort,

@@ -1,6 +1,7 @@
 import type { RunCommand } from "../../lib/command.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { ignoreMissing, readIfExists, writeAtomically } from "../../lib/files.ts";
+import { bootId } from "../../mirror/daemon.ts";
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { IPV6_NETWORK, ipv6Of } from "./addresses.ts";
 import type { Routed } from "../routing.ts";
@@ -155,8 +156,4 @@ export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
       "drop",
     ],
   }];
-}
-
-function bootId(): string {
-  return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
 }

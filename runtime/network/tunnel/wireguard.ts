@@ -1,6 +1,6 @@
-import { isIPv6 } from "node:net";
 import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { formatHostPort } from "../../lib/hosts.ts";
 import { commandLine } from "../../lib/wording/command_line.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Commands } from "./commands.ts";
@@ -73,7 +73,7 @@ export class WireGuard implements TunnelDriver {
     const dump = await commands.output(["wg", "show", this.#name, "dump"]);
     const [[privateKey, , port], ...rows] = dump.trim().split("\n").map((line) => line.split("\t"));
     const present = new Map(rows.map((row) => [row[0], row]));
-    const announced = new Map(plan.peers.map((peer) => [peer.publicKey, endpointOf(peer)]));
+    const announced = new Map(plan.peers.map((peer) => [peer.publicKey, formatHostPort(peer)]));
     const removals = rows.flatMap(([key]) => announced.has(key) ? [] : ["peer", key, "remove"]);
     if (removals.length > 0) await commands.output(["wg", "set", this.#name, ...removals]);
 
@@ -99,7 +99,7 @@ export class WireGuard implements TunnelDriver {
    */
   #section(peer: TunnelPeer, { row = [], keepalive }: { row?: string[]; keepalive: string }): string[] {
     const [, , endpoint, allowed, handshakeS, , , presentKeepalive] = row;
-    const wanted = endpointOf(peer);
+    const wanted = formatHostPort(peer);
     const hasMoved = (this.#announced.get(peer.publicKey) ?? wanted) !== wanted;
     // Keep an endpoint that WireGuard has learned from the peer's packets. Behind NAT it differs from the
     // announced endpoint, and `wg syncconf` would undo it.
@@ -157,8 +157,4 @@ export class WireGuard implements TunnelDriver {
       }; run "${commandLine`apt-get install --no-install-recommends ${names}`}"`,
     );
   }
-}
-
-function endpointOf({ host, port }: TunnelPeer): string {
-  return isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`;
 }

@@ -1,8 +1,9 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { MAX_SEARCH_LENGTH, searchPattern } from "../../../../runtime/lib/wording/log_text.ts";
 import type { Cluster } from "../cluster.ts";
-import { formatCount, formatNames, formatTime } from "../format.ts";
+import { formatNames, formatTime } from "../format.ts";
 import { Icon } from "../components/icon.tsx";
 import type { LogLine } from "./log_lines.ts";
 import { memo } from "../components/memo.ts";
@@ -79,7 +80,7 @@ export function LogView(
         </label>
         {children}
         {text !== "" && lines.length > 0 && (
-          <span class="count" role="status">{formatCount(lines.length, "line")}{hasOlder && " so far"}</span>
+          <span class="count" role="status">{countOf(lines.length, "line")}{hasOlder && " so far"}</span>
         )}
         {isBrowsing && <span class="count" role="status">Paused</span>}
         {(!isFollowing || isBrowsing) && (

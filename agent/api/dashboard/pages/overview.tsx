@@ -1,8 +1,9 @@
 import type { NodeView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
 import { ClusterMap, MAX_MAP_NODES } from "./cluster_map.tsx";
-import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
+import { formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status, Tile } from "../components/status.tsx";
 import { AppCards } from "./app_list.tsx";
@@ -59,7 +60,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
         <Tile
           title="CPU"
           value={formatCpus(total.cpus === 0 ? 0 : total.busy / total.cpus)}
-          detail={`of ${formatCount(total.cpus, "CPU")}`}
+          detail={`of ${countOf(total.cpus, "CPU")}`}
         />
         <Tile title="Memory" value={formatMib(total.used)} detail={`of ${formatMib(total.memory)}`} />
         <Tile
@@ -113,7 +114,7 @@ function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeVi
         text={formatMib(metrics.memoryMib)}
       />
       <small>
-        {caller.scope === "" ? formatCount(workloads, "workload") : `${workloads} of your workloads`} ·{" "}
+        {caller.scope === "" ? countOf(workloads, "workload") : `${workloads} of your workloads`} ·{" "}
         {formatRate(metrics.requests)}
       </small>
       {node.entry.length > 0 && <small>Ingress: {node.entry.join(", ")}</small>}

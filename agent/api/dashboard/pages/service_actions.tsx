@@ -1,8 +1,8 @@
 import type { ServiceState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { api } from "../api.ts";
 import { ActionButton } from "../components/action.tsx";
 import { consentOf, previewOf } from "../components/preview.tsx";
-import { formatCount } from "../format.ts";
 import { followRollout } from "../outcomes.ts";
 
 interface ServiceProps {
@@ -78,7 +78,7 @@ function ScaleButton({ application, service: { name, replicas } }: ServiceProps)
       run={async (form, { plan, report, call }) => {
         const request = { ...requestOf(form), ...consentOf(plan) };
         const { warnings } = await followRollout(api.apps.scale(request, call), report);
-        return { text: `${name} has ${formatCount(request.replicas[name], "replica")}`, warnings };
+        return { text: `${name} has ${countOf(request.replicas[name], "replica")}`, warnings };
       }}
     >
       <label>

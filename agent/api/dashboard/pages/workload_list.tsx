@@ -1,5 +1,6 @@
 import type { ComponentChildren } from "preact";
 import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import { type Cluster, runTimeMs, titleOf } from "../cluster.ts";
@@ -9,7 +10,7 @@ import type { RunOptions } from "../components/actions.ts";
 import { Spark } from "../components/chart.tsx";
 import { Status, statusOf } from "../components/status.tsx";
 import { type Column, Table } from "../components/table.tsx";
-import { formatCount, formatCpus, formatDuration, formatMib, formatRate } from "../format.ts";
+import { formatCpus, formatDuration, formatMib, formatRate } from "../format.ts";
 import { followSpawn } from "../outcomes.ts";
 import { linkTo } from "../route.ts";
 
@@ -130,7 +131,7 @@ function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
       cell: (item) => (
         <>
           {upText(item, nowMs)}
-          {item.restarts > 0 && <small class="reason">{formatCount(item.restarts, "restart")}</small>}
+          {item.restarts > 0 && <small class="reason">{countOf(item.restarts, "restart")}</small>}
         </>
       ),
     },

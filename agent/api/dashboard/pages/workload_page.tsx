@@ -1,19 +1,12 @@
 import type { NodeMetrics, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { ActionButton } from "../components/action.tsx";
 import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import { Chart } from "../components/chart.tsx";
 import { type Cluster, runTimeMs } from "../cluster.ts";
-import {
-  formatBytes,
-  formatCount,
-  formatCpus,
-  formatDuration,
-  formatMib,
-  formatMs,
-  formatRate,
-} from "../format.ts";
+import { formatBytes, formatCpus, formatDuration, formatMib, formatMs, formatRate } from "../format.ts";
 import { PrivateMark } from "./app_list.tsx";
 import { LogView } from "./log_view.tsx";
 import { TerminalSection } from "./terminal.tsx";
@@ -116,12 +109,12 @@ function Attributes({ cluster, workload }: { cluster: Cluster; workload: Workloa
       )}
       <dt>Limits</dt>
       <dd>
-        {milliCpus === 0 ? "all idle CPUs" : formatCount(milliCpus / 1000, "vCPU")},{" "}
+        {milliCpus === 0 ? "all idle CPUs" : countOf(milliCpus / 1000, "vCPU")},{" "}
         {memoryBytes === 0n ? "a share of the node's memory" : formatBytes(memoryBytes)}
       </dd>
       <dt>Running</dt>
       <dd>
-        {runMs === undefined ? "no" : `for ${formatDuration(runMs)}`}, {formatCount(restarts, "restart")}
+        {runMs === undefined ? "no" : `for ${formatDuration(runMs)}`}, {countOf(restarts, "restart")}
       </dd>
       <dt>Id</dt>
       <dd>

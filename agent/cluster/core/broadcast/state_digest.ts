@@ -8,6 +8,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sha256 } from "../../../../runtime/lib/digests.ts";
 
 const SIGNED_PREFIX = new TextEncoder().encode("hypercore state 1\0");
 
@@ -62,8 +63,4 @@ export function signedBytes(root: Uint8Array, tombstones: readonly Tombstone[]):
   bytes.set(root, SIGNED_PREFIX.length);
   bytes.set(hash.digest(), SIGNED_PREFIX.length + 32);
   return bytes;
-}
-
-function sha256(bytes: Uint8Array): Uint8Array {
-  return new Uint8Array(createHash("sha256").update(bytes).digest());
 }

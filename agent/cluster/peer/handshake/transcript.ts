@@ -1,5 +1,6 @@
 import { createHash, createHmac, timingSafeEqual } from "node:crypto";
 import type { TLSSocket } from "node:tls";
+import { sha256 } from "../../../../runtime/lib/digests.ts";
 
 /** Values that identify a TLS connection. They are the same on both ends and different for each connection. */
 export interface ChannelBinding {
@@ -66,17 +67,12 @@ export function isFingerprint(text: string): boolean {
   return FINGERPRINT.test(text);
 }
 
-/** Returns the SHA-256 digest of a certificate (DER). */
-export function certificateDigest(der: Uint8Array): Uint8Array {
-  return new Uint8Array(createHash("sha256").update(der).digest());
-}
-
 /**
  * Returns the fingerprint of a certificate, which nodes publish in the gossip tag `fp`: SHA-256 of the DER, base64url without
  * padding.
  */
 export function fingerprintOf(der: Uint8Array): string {
-  return certificateDigest(der).toBase64({ alphabet: "base64url", omitPadding: true });
+  return sha256(der).toBase64({ alphabet: "base64url", omitPadding: true });
 }
 
 /** Returns the peer's certificate (DER); undefined if the peer sent none. */
@@ -104,7 +100,7 @@ export function exportedBinding(
     protocol: typeof socket.alpnProtocol === "string" ? socket.alpnProtocol : "",
     clientExporter: role === "client" ? own : other,
     serverExporter: role === "client" ? other : own,
-    serverFingerprint: certificateDigest(serverCertificate),
+    serverFingerprint: sha256(serverCertificate),
   };
 }
 

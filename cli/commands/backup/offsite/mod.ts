@@ -5,16 +5,11 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import {
-  MAX_BACKUP_SECONDS,
-  MAX_KEPT_BACKUPS,
-  MIN_BACKUP_SECONDS,
-} from "../../../../agent/spec/backup_plan.ts";
+import { MAX_KEPT_BACKUPS } from "../../../../agent/spec/backup_plan.ts";
 import type { Finish } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { clientCommand, jsonOption, parsed } from "../../../options/mod.ts";
-import { parseTime } from "../../../parse/backup.ts";
-import { parseDuration } from "../../../parse/duration.ts";
+import { parseIntervalSeconds, parseTime } from "../../../parse/backup.ts";
 import { parseInteger } from "../../../parse/values.ts";
 import { onlyFlag } from "../../../options/settings.ts";
 
@@ -43,7 +38,7 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     .argument("[target]", TARGETS)
     .addOption(credentials())
     .addOption(sshKey())
-    .addOption(parsed("--every <time>", "time between backups (default: 1h)", parseInterval))
+    .addOption(parsed("--every <time>", "time between backups (default: 1h)", parseIntervalSeconds))
     .addOption(parsed("--keep <n>", "keep the newest N backups (default: 24)", (text) => parseCount(text, 1)))
     .addOption(
       parsed(
@@ -123,13 +118,6 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     .addOption(onlyFlag(new Option("-y, --yes", "with --read-only: do not ask for confirmation")))
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));
-}
-
-/** Parses the interval of backups to seconds. */
-function parseInterval(text: string): number {
-  return Math.floor(
-    parseDuration(text, { minMs: MIN_BACKUP_SECONDS * 1000, maxMs: MAX_BACKUP_SECONDS * 1000 }) / 1000,
-  );
 }
 
 function parseCount(text: string, min: number): number {
