@@ -283,7 +283,6 @@ function failure(
   const what = `Cannot ${verb} "${path}" of workload "${id}"`;
   if (signal?.aborted) return new RuntimeError("canceled", `${what}: canceled`, { cause: error });
   const code = error instanceof RuntimeError ? error.code : "failed";
-  const text = reasonOf(error);
-  const reason = error instanceof PathError ? text.slice(text.lastIndexOf('": ') + 3) : text;
+  const reason = error instanceof PathError ? error.reason : reasonOf(error);
   return new RuntimeError(code, `${what}: ${reason}`, { cause: error });
 }
