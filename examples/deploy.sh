@@ -17,6 +17,7 @@ files_of() {
     if [ -f "$path" ]; then echo "$path"; fi
   done >"$work/files"
   cat "$work/files"
+  echo /etc/ld.so.cache # finds libraries outside the usual directories, such as those of a newer compiler
   LC_ALL=C xargs -d '\n' grep -lPa '^\x7fELF' <"$work/files" | xargs -d '\n' ldd 2>/dev/null |
     sed -nE 's/^(.* => |\s+)(\/[^ ]+) \(0x.*/\2/p' || true # ldd fails for static programs
 }

@@ -1,3 +1,6 @@
+/** Lets the loader find libraries outside the usual directories, such as those of a newer compiler. */
+const LOADER_CACHE = "/etc/ld.so.cache";
+
 /** Files of this machine's Debian packages to include in a layer. */
 export interface DebianLayerOptions {
   /** Absolute paths of programs and shared objects; the libraries that they need are added. */
@@ -15,7 +18,7 @@ export async function debianLayer(options: DebianLayerOptions): Promise<Uint8Arr
   const linked = new TextDecoder().decode(await output("ldd", programs));
   const libraries = [...linked.matchAll(/(?:=> |^\s+)(\/\S+) \(0x/gm)].map(([, path]) => path);
   // Docker refuses a layer that has a file twice.
-  const paths = [...new Set([...programs, ...files, ...libraries])]
+  const paths = [...new Set([...programs, ...files, ...libraries, LOADER_CACHE])]
     .filter((path) => !files.some((dir) => path.startsWith(`${dir}/`))).map((path) => path.slice(1)).sort();
   return await output("tar", [
     ...["--create", "--dereference", "--hard-dereference", "--directory=/", "--sort=name", "--mtime=@0"],
