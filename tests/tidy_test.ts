@@ -17,7 +17,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/image/archive.ts",
     "runtime/image/reference.ts",
     "runtime/mirror/requirements.ts",
-    "runtime/network/firewall/mod.ts",
+    "runtime/network/foreign_firewalls/mod.ts",
     "runtime/network/floating/networks.ts",
     "runtime/network/interface_names.ts",
     "runtime/network/probe/listening_sockets.ts",

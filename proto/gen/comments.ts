@@ -1083,7 +1083,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ProbeTargets.omission": "Why the node has no test network, if `address` is empty.",
   "hypercore.v1.ProbeTargets.mirror_ports": "Open TCP ports at the node's own address, in the port range that volume mirroring uses.",
   "hypercore.v1.ProbeTargets.published_ports": "Published TCP ports that other nodes can probe, because the port's workload runs on this node, accepts\nconnections, and is never put to sleep.",
-  "hypercore.v1.ProbeResult.need": "The kind of connection that the probe tests; see `Need` in runtime/network/firewall/needs.ts.",
+  "hypercore.v1.ProbeResult.need": "The kind of connection that the probe tests; see `Need` in runtime/network/foreign_firewalls/needs.ts.",
   "hypercore.v1.ProbeResult.node_id": "Id of the probed node. Empty for probes of the sender's own network, and of hosts outside the cluster.",
   "hypercore.v1.ProbeResult.protocol": "Protocol of the probe, \"tcp\" or \"udp\". The next field is the probed port.",
   "hypercore.v1.ProbeResult.hosts": "The addresses that were probed. Set only for the probes of the DNS resolver and of outside hosts, whose\n`need` is \"resolver\" or \"outside\".",

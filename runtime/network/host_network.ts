@@ -4,7 +4,7 @@ import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { ConnectionGuard, type ConnectionGuardSettings } from "./connection_guard.ts";
 import { setElements } from "./egress/cluster_networks.ts";
-import { type Firewall, readFirewall } from "./firewall/mod.ts";
+import { type Firewall, readFirewall } from "./foreign_firewalls/mod.ts";
 import { conntrack, Forwarding } from "./forwarding.ts";
 import { HostWatch } from "./host_watch.ts";
 import { PORT_LOOP_PREFIX } from "./interface_names.ts";

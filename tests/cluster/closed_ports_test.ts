@@ -6,7 +6,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { parseIptables } from "../../runtime/network/firewall/iptables_listing.ts";
+import { parseIptables } from "../../runtime/network/foreign_firewalls/iptables_listing.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { fake } from "../support/fake.ts";
 import { until } from "../support/until.ts";

@@ -7,7 +7,7 @@ import { TAG } from "../../cluster/core/tags.ts";
 import { spareCandidates } from "../../storage/images/spare_candidates.ts";
 import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { Ports } from "../../../runtime/network/firewall/mod.ts";
+import type { Ports } from "../../../runtime/network/foreign_firewalls/mod.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { probedPath, unpinnedPaths } from "../../spec/directories.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";

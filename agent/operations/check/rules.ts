@@ -14,7 +14,7 @@ import {
   keptDataFinding,
 } from "./core/home_node_findings.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
-import { isForVisitors } from "../../../runtime/network/firewall/visitors.ts";
+import { isForVisitors } from "../../../runtime/network/foreign_firewalls/visitors.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
 import { type DomainAddresses, ingressFindings } from "./core/ingress_findings.ts";
 import { compareFindings, type Finding } from "./core/finding.ts";

@@ -14,7 +14,7 @@ import {
   clusterPorts,
   type Firewall,
   type Ports,
-} from "../../../runtime/network/firewall/mod.ts";
+} from "../../../runtime/network/foreign_firewalls/mod.ts";
 import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { TAG } from "../../cluster/core/tags.ts";

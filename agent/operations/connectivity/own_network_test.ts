@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ProbeTargetsSchema } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
-import { parseIptables } from "../../../runtime/network/firewall/iptables_listing.ts";
+import { parseIptables } from "../../../runtime/network/foreign_firewalls/iptables_listing.ts";
 import type { PortState, PortTarget, ProbeSettings } from "../../../runtime/network/probe/port_prober.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";

@@ -6,7 +6,7 @@ import {
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { Block, Ports } from "../../../runtime/network/firewall/mod.ts";
+import type { Block, Ports } from "../../../runtime/network/foreign_firewalls/mod.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { MAX_EXAMPLES, type OwnNetwork } from "./own_network.ts";
 

@@ -1,6 +1,11 @@
 import { existsSync } from "node:fs";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { adviceFor, type Block, blocksOf, clusterPorts } from "../../../runtime/network/firewall/mod.ts";
+import {
+  adviceFor,
+  type Block,
+  blocksOf,
+  clusterPorts,
+} from "../../../runtime/network/foreign_firewalls/mod.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";

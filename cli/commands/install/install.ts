@@ -16,7 +16,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
-import { readFirewall } from "../../../runtime/network/firewall/mod.ts";
+import { readFirewall } from "../../../runtime/network/foreign_firewalls/mod.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { joinTokenIn } from "../../options/join_token.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
 import { parseEnv } from "node:util";
-import type { BaseChain } from "../../../runtime/network/firewall/chains.ts";
+import type { BaseChain } from "../../../runtime/network/foreign_firewalls/chains.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall } from "./install.ts";

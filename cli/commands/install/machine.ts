@@ -12,7 +12,7 @@ import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { decodeText, withLineFeeds } from "../../../runtime/lib/text_files/decode.ts";
-import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
+import type { Firewall, Site } from "../../../runtime/network/foreign_firewalls/mod.ts";
 import {
   findFloatingLeftovers,
   findHostLeftovers,

@@ -3,7 +3,11 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { ipv4Number, ipv4Text } from "../../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../../runtime/lib/shared_runs.ts";
-import { closedFamilies, type Firewall, type Site } from "../../../../runtime/network/firewall/mod.ts";
+import {
+  closedFamilies,
+  type Firewall,
+  type Site,
+} from "../../../../runtime/network/foreign_firewalls/mod.ts";
 import type { HostNetwork } from "../../../../runtime/network/host_network.ts";
 import type { PeerNetwork } from "../../../cluster/peer/mod.ts";
 import { hostPortsText, type PublishedMapping } from "../../../spec/ports.ts";

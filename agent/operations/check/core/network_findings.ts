@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { adviceFor } from "../../../../runtime/network/firewall/advice.ts";
-import { type Block, CERTAINTIES } from "../../../../runtime/network/firewall/blocks.ts";
-import { isForVisitors } from "../../../../runtime/network/firewall/visitors.ts";
+import { adviceFor } from "../../../../runtime/network/foreign_firewalls/advice.ts";
+import { type Block, CERTAINTIES } from "../../../../runtime/network/foreign_firewalls/blocks.ts";
+import { isForVisitors } from "../../../../runtime/network/foreign_firewalls/visitors.ts";
 import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
 import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
 import { TAG } from "../../../cluster/core/tags.ts";

@@ -19,7 +19,7 @@ import { type NodeReach, reachOf } from "../../../storage/volumes/core/node_reac
 import type { Home } from "../../../storage/volumes/home_node_records.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
+import type { Block } from "../../../../runtime/network/foreign_firewalls/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";
 import type { Condition } from "../../../cluster/core/liveness/conditions.ts";
 

@@ -111,7 +111,7 @@ export const SendProbesResponseSchema: GenMessage<SendProbesResponse> = /*@__PUR
  */
 export type ProbeResult = Message<"hypercore.v1.ProbeResult"> & {
   /**
-   * The kind of connection that the probe tests; see `Need` in runtime/network/firewall/needs.ts.
+   * The kind of connection that the probe tests; see `Need` in runtime/network/foreign_firewalls/needs.ts.
    *
    * @generated from field: string need = 1;
    */

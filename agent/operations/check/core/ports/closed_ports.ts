@@ -1,7 +1,7 @@
 /** What `hypercore check` says about the ports that owners have closed to public addresses. */
 
 import { Closure, type PortAccess } from "../../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import type { Block } from "../../../../../runtime/network/firewall/blocks.ts";
+import type { Block } from "../../../../../runtime/network/foreign_firewalls/blocks.ts";
 import { TAG } from "../../../../cluster/core/tags.ts";
 import { closureOf, DOCKER, knowsClosedPorts, mustClose } from "../../../../network/ports/access/decision.ts";
 import { exclusivePorts, type HostPorts, hostPortsText, overlap } from "../../../../spec/ports.ts";

@@ -10,7 +10,7 @@ import {
   compareHostPort,
   type DockerLink,
   type Firewall,
-} from "../../../../../runtime/network/firewall/mod.ts";
+} from "../../../../../runtime/network/foreign_firewalls/mod.ts";
 import { portsText } from "./published_ports.ts";
 
 /** Maximum number of ports that the plan lists for which no use was found. `--json` lists all of them. */

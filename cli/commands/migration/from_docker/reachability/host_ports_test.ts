@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { parseIptables } from "../../../../../runtime/network/firewall/iptables_listing.ts";
+import { parseIptables } from "../../../../../runtime/network/foreign_firewalls/iptables_listing.ts";
 import { hostLosses, hostLossLines, type Machine, type Use } from "./host_ports.ts";
 
 const PORTS = [

@@ -18,7 +18,7 @@ import {
   clusterPorts,
   type Firewall,
   readFirewall,
-} from "../../../../../runtime/network/firewall/mod.ts";
+} from "../../../../../runtime/network/foreign_firewalls/mod.ts";
 import { type MachinePorts, readMachinePorts } from "../../../../../runtime/network/probe/machine_ports.ts";
 import { realPath } from "../../../../compose/external_access.ts";
 import { CommandError } from "../../../../exit.ts";

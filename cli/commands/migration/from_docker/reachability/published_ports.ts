@@ -16,7 +16,7 @@ import {
   type Firewall,
   type OpenedPort,
   type Site,
-} from "../../../../../runtime/network/firewall/mod.ts";
+} from "../../../../../runtime/network/foreign_firewalls/mod.ts";
 import type { DockerContainer } from "../../../apps/docker_engine/engine.ts";
 
 const ORIGINS = { internet: "the internet", lan: "the LAN" };

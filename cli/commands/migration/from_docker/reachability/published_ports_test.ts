@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import type { VmSpawnRequestSchema } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceSchema } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { parseIptables } from "../../../../../runtime/network/firewall/iptables_listing.ts";
+import { parseIptables } from "../../../../../runtime/network/foreign_firewalls/iptables_listing.ts";
 import { fake } from "../../../../../tests/support/fake.ts";
 import type { DockerContainer } from "../../../apps/docker_engine/engine.ts";
 import { openingProblem, visitorChanges, visitorLines } from "./published_ports.ts";
