@@ -58,7 +58,7 @@ export class Forwarding {
         ...isIpv6 ? [] : [fromTunnel],
         // Accept the forwarding of connections to published ports, which carry this connection mark. Such a
         // connection is marked only after the machine's INPUT chain has accepted its first packet; see
-        // published_ports.ts.
+        // port_rules/published_ports.ts.
         `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
       OUTPUT: [`-o ${portLoopNames(subnet).entry} -j ACCEPT`, ...isIpv6 ? [`-o ${icmp}`] : []],

@@ -12,7 +12,7 @@ import { guestListeners, type Listener, namespaceListeners, type Server } from "
 import { HostIpv6 } from "./ipv6/mod.ts";
 import { SocketListing } from "./ipv6/socket_listing.ts";
 import { PolicyRouting } from "./policy/mod.ts";
-import { PortForwarding } from "./published_ports.ts";
+import { PortForwarding } from "./port_rules/published_ports.ts";
 import { completeLink } from "./records.ts";
 import { resetClients, resetConnections } from "./resets.ts";
 import { Routing, type WriteSysctl } from "./routing.ts";

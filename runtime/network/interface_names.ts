@@ -19,7 +19,7 @@ export const TUNNEL_INTERFACE = `${INTERFACE_PREFIX}tunnel`;
 
 /**
  * Name prefix of the veth pair through which the first packet of each connection to a published port is
- * detoured, so that the host's firewall sees it before it is forwarded; see published_ports.ts.
+ * detoured, so that the host's firewall sees it before it is forwarded; see port_rules/published_ports.ts.
  */
 export const PORT_LOOP_PREFIX = `${INTERFACE_PREFIX}p`;
 

@@ -2,7 +2,8 @@
  * Container networking, in two halves. `attachments.ts` gives each container a namespace, a veth pair and an
  * address (`netns.ts`, `links.ts`, `cni.ts`). `host_network.ts` has the host's side: one nft table isolates
  * containers from the host and from each other (`ruleset.ts`), further tables admit specific connections
- * (`tables.ts`, `published_ports.ts`), and `host_watch.ts` restores anything that other programs remove.
+ * (`tables.ts`, `port_rules/`), and `host_watch.ts` restores anything that other programs remove.
+ * `foreign_firewalls/` only inspects the firewalls of other programs.
  */
 
 import { type RunCommand, runCommand } from "../lib/command.ts";

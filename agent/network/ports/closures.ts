@@ -1,7 +1,7 @@
 /** Translates the cluster's closed ports (access/) into this node's rules. Does no I/O. */
 
-import type { GuardedPort } from "../../../runtime/network/policy/closed_ports.ts";
-import { transitAddress } from "../../../runtime/network/published_ports.ts";
+import type { GuardedPort } from "../../../runtime/network/port_rules/closed_ports.ts";
+import { transitAddress } from "../../../runtime/network/port_rules/published_ports.ts";
 import type { Publisher } from "../../cluster/core/routing/route_set.ts";
 import { type HostPorts, hostPortsText, overlap, type PublishedMapping } from "../../spec/ports.ts";
 

@@ -9,9 +9,13 @@ import { isIP, isIPv4, isIPv6 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
-import type { ClosedPort } from "../../../runtime/network/policy/closed_ports.ts";
+import type { ClosedPort } from "../../../runtime/network/port_rules/closed_ports.ts";
 import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
-import type { ForwardedPort, Ipv6Port, PortForwarding } from "../../../runtime/network/published_ports.ts";
+import type {
+  ForwardedPort,
+  Ipv6Port,
+  PortForwarding,
+} from "../../../runtime/network/port_rules/published_ports.ts";
 import type { PortTable, Publisher, ServedPort } from "../../cluster/core/routing/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
 import { type PortFailure, portKey, type Proxy, type RelayTable } from "../../proxy/mod.ts";

@@ -1,5 +1,5 @@
 import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
-import type { Ipv6Port, PortRules } from "../../../runtime/network/published_ports.ts";
+import type { Ipv6Port, PortRules } from "../../../runtime/network/port_rules/published_ports.ts";
 import type { PortSettings } from "../../spec/host/agent_ports.ts";
 
 /** The default ports of an agent. */

@@ -1,21 +1,21 @@
 import { Mutex } from "async-mutex";
-import type { RunCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { ipv4Number } from "../lib/ipv4.ts";
-import { type ListeningSocket, parseSocket } from "./probe/listening_sockets.ts";
-import type { Log } from "../lib/log.ts";
-import { conntrack } from "./forwarding.ts";
-import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
-import { ipv6Of } from "./ipv6/addresses.ts";
-import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
-import { MAX_LISTING_BYTES } from "./nft.ts";
-import { type ClosedPort, closingChains, type GuardedPort } from "./policy/closed_ports.ts";
-import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
-import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "../access/private_address.ts";
-import { vethSettings, type WriteSysctl } from "./routing.ts";
-import type { SleepGates } from "./sleep/mod.ts";
-import type { Wait } from "./sleep/switch_gates.ts";
-import { nftNetworks, type Subnet } from "./subnet.ts";
+import type { RunCommand } from "../../lib/command.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { ipv4Number } from "../../lib/ipv4.ts";
+import { type ListeningSocket, parseSocket } from "../probe/listening_sockets.ts";
+import type { Log } from "../../lib/log.ts";
+import { conntrack } from "../forwarding.ts";
+import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "../interface_names.ts";
+import { ipv6Of } from "../ipv6/addresses.ts";
+import { type FindListeners, Ipv6Listeners } from "../ipv6/listeners.ts";
+import { MAX_LISTING_BYTES } from "../nft.ts";
+import { type ClosedPort, closingChains, type GuardedPort } from "./closed_ports.ts";
+import { LOOP_MARK, LOOP_TABLE } from "../policy/rules.ts";
+import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "../../access/private_address.ts";
+import { vethSettings, type WriteSysctl } from "../routing.ts";
+import type { SleepGates } from "../sleep/mod.ts";
+import type { Wait } from "../sleep/switch_gates.ts";
+import { nftNetworks, type Subnet } from "../subnet.ts";
 import {
   ADMIT,
   type Chain,
@@ -25,8 +25,8 @@ import {
   range,
   setOf,
   type Table,
-} from "./tables.ts";
-import { PROXY_USER } from "../lib/processes.ts";
+} from "../tables.ts";
+import { PROXY_USER } from "../../lib/processes.ts";
 
 const TIMEOUT_MS = 30_000;
 /**

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
-import { TestHost } from "../../tests/support/host.ts";
-import { until } from "../../tests/support/until.ts";
-import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
-import type { GuardedPort } from "./policy/closed_ports.ts";
-import { LOOP_TABLE } from "./policy/rules.ts";
-import { SNAT_ADDRESS } from "../access/private_address.ts";
+import { TestHost } from "../../../tests/support/host.ts";
+import { until } from "../../../tests/support/until.ts";
+import { portLoopNames, TUNNEL_INTERFACE } from "../interface_names.ts";
+import type { GuardedPort } from "./closed_ports.ts";
+import { LOOP_TABLE } from "../policy/rules.ts";
+import { SNAT_ADDRESS } from "../../access/private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
-import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
+import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "../testing.ts";
 
 const NODE = "10.91.0.1", GATEWAY = "192.168.127.1";
 /** Timeouts for answers that must come, and for those that must not, seconds. */
@@ -253,7 +253,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     }
     assert.equal(await farNetworks.host.ensureHost(), false);
 
-    const script = new URL("../../agent/proxy/relay/test_relayed_ports.ts", import.meta.url).pathname;
+    const script = new URL("../../../agent/proxy/relay/test_relayed_ports.ts", import.meta.url).pathname;
     const args = ["run", "-A", "--no-check", script, a.address, c.address];
     const output = owned.use(host.spawn(Deno.execPath(), args, { stdout: "piped" })).stdout.getReader();
     await output.read();
