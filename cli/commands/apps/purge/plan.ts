@@ -168,7 +168,7 @@ class Planner {
     for (const { node, path } of convertedPaths.filter(({ node }) => !this.#isRootOn(node))) {
       if (managedDirectories.some((each) => each.node!.name === node && each.path === path)) continue;
       kept.push(
-        `${node} may still have the old directory of ${path}. To delete it, run ${this.#command} as root there.`,
+        `${node} may still have the old directory of ${path}. To delete it, run ${this.#command} as root on ${node}.`,
       );
     }
     if (docker !== undefined && !docker.isMigratedBack && !this.#isRootOn(docker.node!.name)) {
