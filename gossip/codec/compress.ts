@@ -27,12 +27,10 @@ export class Compressor {
     const reader = this.#reader.reset(wrapped, 1);
     let algorithm: number = LZW;
     let buffer: Uint8Array | undefined;
-    for (let entries = reader.map(); entries > 0; entries--) {
-      const field = reader.string();
-      if (field === "Algo") algorithm = reader.uint(255);
-      else if (field === "Buf") buffer = reader.view(LIMITS.streamBytes);
-      else reader.skip();
-    }
+    reader.fields({
+      Algo: () => algorithm = reader.uint(255),
+      Buf: () => buffer = reader.view(LIMITS.streamBytes),
+    });
     if (algorithm !== LZW) throw new DecodeError("compress", `algorithm ${algorithm} is unknown`);
     if (buffer === undefined) throw new DecodeError("compress", "there is no data");
     const message = this.#decoder.decode(buffer, limit);

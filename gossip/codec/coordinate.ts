@@ -28,26 +28,15 @@ export function decodePingPayload(reader: MsgpackReader): Coordinate {
   const version = reader.byte();
   if (version !== PING_VERSION) throw new DecodeError("coordinate", `version ${version} is unknown`);
   const coordinate: Coordinate = { vec: [], error: 0, adjustment: 0, height: 0 };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "Adjustment":
-        coordinate.adjustment = reader.number();
-        break;
-      case "Error":
-        coordinate.error = reader.number();
-        break;
-      case "Height":
-        coordinate.height = reader.number();
-        break;
-      case "Vec": {
-        const length = reader.array(DIMENSIONS) ?? 0;
-        coordinate.vec = [];
-        for (let i = 0; i < length; i++) coordinate.vec.push(reader.number());
-        break;
-      }
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    Adjustment: () => coordinate.adjustment = reader.number(),
+    Error: () => coordinate.error = reader.number(),
+    Height: () => coordinate.height = reader.number(),
+    Vec: () => {
+      const length = reader.array(DIMENSIONS) ?? 0;
+      coordinate.vec = [];
+      for (let i = 0; i < length; i++) coordinate.vec.push(reader.number());
+    },
+  });
   return coordinate;
 }

@@ -78,63 +78,29 @@ export function encodeStreamError(reason: string): Uint8Array {
 /** Decodes a ping; the reader is positioned after the type byte. */
 export function decodePing(reader: MsgpackReader): Ping {
   const message: Ping = { seqNo: 0, node: "" };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "SeqNo":
-        message.seqNo = reader.uint(U32);
-        break;
-      case "Node":
-        message.node = reader.string();
-        break;
-      case "SourceAddr":
-        message.sourceAddr = readAddress(reader);
-        break;
-      case "SourcePort":
-        message.sourcePort = reader.uint(U16);
-        break;
-      case "SourceNode":
-        message.sourceNode = reader.string();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    SeqNo: () => message.seqNo = reader.uint(U32),
+    Node: () => message.node = reader.string(),
+    SourceAddr: () => message.sourceAddr = readAddress(reader),
+    SourcePort: () => message.sourcePort = reader.uint(U16),
+    SourceNode: () => message.sourceNode = reader.string(),
+  });
   return message;
 }
 
 /** Decodes an indirect ping; the reader is positioned after the type byte. */
 export function decodeIndirectPing(reader: MsgpackReader): IndirectPing {
   const message: IndirectPing = { seqNo: 0, node: "", target: NO_BYTES, port: 0, nack: false };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "SeqNo":
-        message.seqNo = reader.uint(U32);
-        break;
-      case "Node":
-        message.node = reader.string();
-        break;
-      case "Target":
-        message.target = readAddress(reader) ?? NO_BYTES;
-        break;
-      case "Port":
-        message.port = reader.uint(U16);
-        break;
-      case "Nack":
-        message.nack = reader.bool();
-        break;
-      case "SourceAddr":
-        message.sourceAddr = readAddress(reader);
-        break;
-      case "SourcePort":
-        message.sourcePort = reader.uint(U16);
-        break;
-      case "SourceNode":
-        message.sourceNode = reader.string();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    SeqNo: () => message.seqNo = reader.uint(U32),
+    Node: () => message.node = reader.string(),
+    Target: () => message.target = readAddress(reader) ?? NO_BYTES,
+    Port: () => message.port = reader.uint(U16),
+    Nack: () => message.nack = reader.bool(),
+    SourceAddr: () => message.sourceAddr = readAddress(reader),
+    SourcePort: () => message.sourcePort = reader.uint(U16),
+    SourceNode: () => message.sourceNode = reader.string(),
+  });
   if (message.target.length === 0) throw new DecodeError("indirect ping", "the target has no address");
   return message;
 }
@@ -142,49 +108,28 @@ export function decodeIndirectPing(reader: MsgpackReader): IndirectPing {
 /** Decodes an ack; the reader is positioned after the type byte. The payload shares memory with the input. */
 export function decodeAck(reader: MsgpackReader): Ack {
   const message: Ack = { seqNo: 0 };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "SeqNo":
-        message.seqNo = reader.uint(U32);
-        break;
-      case "Payload":
-        message.payload = reader.view(LIMITS.packetBytes);
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    SeqNo: () => message.seqNo = reader.uint(U32),
+    Payload: () => message.payload = reader.view(LIMITS.packetBytes),
+  });
   return message;
 }
 
 /** Decodes a nack; the reader is positioned after the type byte. */
 export function decodeNack(reader: MsgpackReader): Nack {
   const message: Nack = { seqNo: 0 };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    if (reader.string() === "SeqNo") message.seqNo = reader.uint(U32);
-    else reader.skip();
-  }
+  reader.fields({ SeqNo: () => message.seqNo = reader.uint(U32) });
   return message;
 }
 
 /** Decodes a suspect or dead message; the reader is positioned after the type byte. */
 export function decodeAccusation(reader: MsgpackReader): Suspect {
   const message: Suspect = { incarnation: 0, node: "", from: "" };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "Incarnation":
-        message.incarnation = reader.uint(U32);
-        break;
-      case "Node":
-        message.node = reader.string();
-        break;
-      case "From":
-        message.from = reader.string();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    Incarnation: () => message.incarnation = reader.uint(U32),
+    Node: () => message.node = reader.string(),
+    From: () => message.from = reader.string(),
+  });
   return message;
 }
 
@@ -252,10 +197,7 @@ export function readAliveField(
 /** Decodes the error response of a stream; the reader is positioned after the type byte. */
 export function decodeStreamError(reader: MsgpackReader): string {
   let reason = "";
-  for (let entries = reader.map(); entries > 0; entries--) {
-    if (reader.string() === "Error") reason = reader.string(LIMITS.streamMapBytes);
-    else reader.skip();
-  }
+  reader.fields({ Error: () => reason = reader.string(LIMITS.streamMapBytes) });
   return reason;
 }
 

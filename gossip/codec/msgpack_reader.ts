@@ -62,6 +62,18 @@ export class MsgpackReader {
     throw new DecodeError("map", `byte 0x${tag.toString(16)} begins a value of another type`);
   }
 
+  /**
+   * Reads a Go struct, which is encoded as a map. Calls the function in `readers` that has a field's name to
+   * read the field's value, and skips unknown fields. Pass `entries` if the map's header is already read.
+   */
+  fields(readers: Readonly<Record<string, () => void>>, entries = this.map()): void {
+    for (; entries > 0; entries--) {
+      const name = this.string();
+      if (Object.hasOwn(readers, name)) readers[name]();
+      else this.skip();
+    }
+  }
+
   /** Reads an array header and returns its length; undefined for nil. */
   array(limit: number): number | undefined {
     const tag = this.byte();

@@ -46,21 +46,11 @@ export function encodePushPull(message: PushPull): Uint8Array {
 /** Decodes the header of a push/pull. The reader must be positioned after the type byte. */
 export function decodePushPullHeader(reader: MsgpackReader): PushPullHeader {
   const header: PushPullHeader = { join: false, nodes: 0, userStateBytes: 0 };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "Join":
-        header.join = reader.bool();
-        break;
-      case "Nodes":
-        header.nodes = reader.uint(LIMITS.pushPullNodes);
-        break;
-      case "UserStateLen":
-        header.userStateBytes = reader.uint(LIMITS.userStateBytes);
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    Join: () => header.join = reader.bool(),
+    Nodes: () => header.nodes = reader.uint(LIMITS.pushPullNodes),
+    UserStateLen: () => header.userStateBytes = reader.uint(LIMITS.userStateBytes),
+  });
   return header;
 }
 

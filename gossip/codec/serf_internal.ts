@@ -56,7 +56,7 @@ export function encodeConflictResponse(member: MemberRecord | undefined): Uint8A
  * the responder knows no member with that name.
  */
 export function decodeConflictResponse(reader: MsgpackReader): MemberRecord | undefined {
-  let entries = reader.map();
+  const entries = reader.map();
   if (entries === 0) return undefined;
   const tags = new Map<string, string>();
   const member: MemberRecord = {
@@ -72,48 +72,23 @@ export function decodeConflictResponse(reader: MsgpackReader): MemberRecord | un
     delegateMax: 0,
     delegateCur: 0,
   };
-  for (; entries > 0; entries--) {
-    switch (reader.string()) {
-      case "Name":
-        member.name = reader.string();
-        break;
-      case "Addr":
-        member.addr = reader.copy(16) ?? NO_BYTES;
-        break;
-      case "Port":
-        member.port = reader.uint(0xffff);
-        break;
-      case "Status":
-        member.status = reader.uint(255);
-        break;
-      case "ProtocolMin":
-        member.protocolMin = reader.uint(255);
-        break;
-      case "ProtocolMax":
-        member.protocolMax = reader.uint(255);
-        break;
-      case "ProtocolCur":
-        member.protocolCur = reader.uint(255);
-        break;
-      case "DelegateMin":
-        member.delegateMin = reader.uint(255);
-        break;
-      case "DelegateMax":
-        member.delegateMax = reader.uint(255);
-        break;
-      case "DelegateCur":
-        member.delegateCur = reader.uint(255);
-        break;
-      case "Tags": {
-        const count = reader.map();
-        if (count > LIMITS.tags) throw new DecodeError("tags", `${count} exceed the limit of ${LIMITS.tags}`);
-        for (let i = 0; i < count; i++) tags.set(reader.string(), reader.string());
-        break;
-      }
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    Name: () => member.name = reader.string(),
+    Addr: () => member.addr = reader.copy(16) ?? NO_BYTES,
+    Port: () => member.port = reader.uint(0xffff),
+    Status: () => member.status = reader.uint(255),
+    ProtocolMin: () => member.protocolMin = reader.uint(255),
+    ProtocolMax: () => member.protocolMax = reader.uint(255),
+    ProtocolCur: () => member.protocolCur = reader.uint(255),
+    DelegateMin: () => member.delegateMin = reader.uint(255),
+    DelegateMax: () => member.delegateMax = reader.uint(255),
+    DelegateCur: () => member.delegateCur = reader.uint(255),
+    Tags: () => {
+      const count = reader.map();
+      if (count > LIMITS.tags) throw new DecodeError("tags", `${count} exceed the limit of ${LIMITS.tags}`);
+      for (let i = 0; i < count; i++) tags.set(reader.string(), reader.string());
+    },
+  }, entries);
   return member;
 }
 
@@ -125,10 +100,7 @@ export function encodeKeyRequest(key: Uint8Array): Uint8Array {
 /** Returns the key in a key request. The reader must be positioned after the type byte. */
 export function decodeKeyRequest(reader: MsgpackReader): Uint8Array {
   let key: Uint8Array = NO_BYTES;
-  for (let entries = reader.map(); entries > 0; entries--) {
-    if (reader.string() === "Key") key = reader.copy(LIMITS.nameBytes) ?? NO_BYTES;
-    else reader.skip();
-  }
+  reader.fields({ Key: () => key = reader.copy(LIMITS.nameBytes) ?? NO_BYTES });
   return key;
 }
 
@@ -147,26 +119,15 @@ export function encodeKeyResponse(response: KeyResponse): Uint8Array {
 /** Decodes a member's response to a key ring query. The reader must be positioned after the type byte. */
 export function decodeKeyResponse(reader: MsgpackReader): KeyResponse {
   const response: KeyResponse = { result: false, message: "", keys: [], primaryKey: "" };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "Result":
-        response.result = reader.bool();
-        break;
-      case "Message":
-        response.message = reader.string(LIMITS.packetBytes);
-        break;
-      case "Keys": {
-        const count = reader.array(LIMITS.keys) ?? 0;
-        for (let i = 0; i < count; i++) response.keys.push(reader.string());
-        break;
-      }
-      case "PrimaryKey":
-        response.primaryKey = reader.string();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    Result: () => response.result = reader.bool(),
+    Message: () => response.message = reader.string(LIMITS.packetBytes),
+    Keys: () => {
+      const count = reader.array(LIMITS.keys) ?? 0;
+      for (let i = 0; i < count; i++) response.keys.push(reader.string());
+    },
+    PrimaryKey: () => response.primaryKey = reader.string(),
+  });
   return response;
 }
 
@@ -185,32 +146,15 @@ export function encodeRelay(to: RelayHeader, message: Uint8Array): Uint8Array {
  */
 export function decodeRelayHeader(reader: MsgpackReader): RelayHeader {
   const header: RelayHeader = { addr: NO_BYTES, port: 0, zone: "", name: "" };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "DestAddr":
-        for (let fields = reader.map(); fields > 0; fields--) {
-          switch (reader.string()) {
-            case "IP":
-              header.addr = reader.copy(16) ?? NO_BYTES;
-              break;
-            case "Port":
-              header.port = reader.uint(0xffff);
-              break;
-            case "Zone":
-              header.zone = reader.string();
-              break;
-            default:
-              reader.skip();
-          }
-        }
-        break;
-      case "DestName":
-        header.name = reader.string();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    DestAddr: () =>
+      reader.fields({
+        IP: () => header.addr = reader.copy(16) ?? NO_BYTES,
+        Port: () => header.port = reader.uint(0xffff),
+        Zone: () => header.zone = reader.string(),
+      }),
+    DestName: () => header.name = reader.string(),
+  });
   if (header.addr.length !== 4 && header.addr.length !== 16) {
     throw new DecodeError("relay", `the address has ${header.addr.length} bytes`);
   }

@@ -94,21 +94,11 @@ export function encodeJoin(message: JoinIntent): Uint8Array {
  */
 export function decodeIntent(reader: MsgpackReader): LeaveIntent {
   const message: LeaveIntent = { ltime: 0, node: "", prune: false };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "LTime":
-        message.ltime = reader.uint(MAX_TIME);
-        break;
-      case "Node":
-        message.node = reader.string();
-        break;
-      case "Prune":
-        message.prune = reader.bool();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    LTime: () => message.ltime = reader.uint(MAX_TIME),
+    Node: () => message.node = reader.string(),
+    Prune: () => message.prune = reader.bool(),
+  });
   return message;
 }
 
@@ -122,24 +112,12 @@ export function encodeUserEvent(message: UserEventMessage): Uint8Array {
 /** Decodes a user event. The reader must be positioned after the type byte. */
 export function decodeUserEvent(reader: MsgpackReader): UserEventMessage {
   const message: UserEventMessage = { ltime: 0, name: "", payload: undefined, coalesce: false };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "LTime":
-        message.ltime = reader.uint(MAX_TIME);
-        break;
-      case "Name":
-        message.name = reader.string(LIMITS.packetBytes);
-        break;
-      case "Payload":
-        message.payload = reader.copy(LIMITS.packetBytes);
-        break;
-      case "CC":
-        message.coalesce = reader.bool();
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    LTime: () => message.ltime = reader.uint(MAX_TIME),
+    Name: () => message.name = reader.string(LIMITS.packetBytes),
+    Payload: () => message.payload = reader.copy(LIMITS.packetBytes),
+    CC: () => message.coalesce = reader.bool(),
+  });
   return message;
 }
 
@@ -178,47 +156,22 @@ export function decodeQuery(reader: MsgpackReader): QueryMessage {
     name: "",
     payload: undefined,
   };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "LTime":
-        message.ltime = reader.uint(MAX_TIME);
-        break;
-      case "ID":
-        message.id = reader.uint(U32);
-        break;
-      case "Addr":
-        message.addr = reader.copy(16) ?? NO_BYTES;
-        break;
-      case "Port":
-        message.port = reader.uint(0xffff);
-        break;
-      case "SourceNode":
-        message.sourceNode = reader.string();
-        break;
-      case "Filters": {
-        const count = reader.array(LIMITS.filters) ?? 0;
-        for (let i = 0; i < count; i++) message.filters.push(reader.copy(LIMITS.packetBytes) ?? NO_BYTES);
-        break;
-      }
-      case "Flags":
-        message.flags = reader.uint(U32);
-        break;
-      case "RelayFactor":
-        message.relayFactor = reader.uint(255);
-        break;
-      case "Timeout":
-        message.timeoutNs = Math.min(Math.max(reader.number(), 0), MAX_TIME);
-        break;
-      case "Name":
-        message.name = reader.string(LIMITS.packetBytes);
-        break;
-      case "Payload":
-        message.payload = reader.copy(LIMITS.packetBytes);
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    LTime: () => message.ltime = reader.uint(MAX_TIME),
+    ID: () => message.id = reader.uint(U32),
+    Addr: () => message.addr = reader.copy(16) ?? NO_BYTES,
+    Port: () => message.port = reader.uint(0xffff),
+    SourceNode: () => message.sourceNode = reader.string(),
+    Filters: () => {
+      const count = reader.array(LIMITS.filters) ?? 0;
+      for (let i = 0; i < count; i++) message.filters.push(reader.copy(LIMITS.packetBytes) ?? NO_BYTES);
+    },
+    Flags: () => message.flags = reader.uint(U32),
+    RelayFactor: () => message.relayFactor = reader.uint(255),
+    Timeout: () => message.timeoutNs = Math.min(Math.max(reader.number(), 0), MAX_TIME),
+    Name: () => message.name = reader.string(LIMITS.packetBytes),
+    Payload: () => message.payload = reader.copy(LIMITS.packetBytes),
+  });
   if (Number.isNaN(message.timeoutNs)) throw new DecodeError("query", "the time-out is not a number");
   return message;
 }
@@ -233,27 +186,13 @@ export function encodeQueryResponse(message: QueryResponseMessage): Uint8Array {
 /** Decodes a query response. The reader must be positioned after the type byte. */
 export function decodeQueryResponse(reader: MsgpackReader): QueryResponseMessage {
   const message: QueryResponseMessage = { ltime: 0, id: 0, from: "", flags: 0, payload: undefined };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "LTime":
-        message.ltime = reader.uint(MAX_TIME);
-        break;
-      case "ID":
-        message.id = reader.uint(U32);
-        break;
-      case "From":
-        message.from = reader.string();
-        break;
-      case "Flags":
-        message.flags = reader.uint(U32);
-        break;
-      case "Payload":
-        message.payload = reader.copy(LIMITS.packetBytes);
-        break;
-      default:
-        reader.skip();
-    }
-  }
+  reader.fields({
+    LTime: () => message.ltime = reader.uint(MAX_TIME),
+    ID: () => message.id = reader.uint(U32),
+    From: () => message.from = reader.string(),
+    Flags: () => message.flags = reader.uint(U32),
+    Payload: () => message.payload = reader.copy(LIMITS.packetBytes),
+  });
   return message;
 }
 
@@ -291,11 +230,9 @@ export function decodeFilter(bytes: Uint8Array): QueryFilter {
   if (kind !== TAG) throw new DecodeError("filter", `kind ${kind} is unknown`);
   let tag = "";
   let expr = "";
-  for (let entries = reader.map(); entries > 0; entries--) {
-    const field = reader.string();
-    if (field === "Tag") tag = reader.string();
-    else if (field === "Expr") expr = reader.string(LIMITS.packetBytes);
-    else reader.skip();
-  }
+  reader.fields({
+    Tag: () => tag = reader.string(),
+    Expr: () => expr = reader.string(LIMITS.packetBytes),
+  });
   return { kind: "tag", tag, expr };
 }

@@ -85,46 +85,34 @@ function expectedBytes({ events, statusLTimes }: SerfPushPull): number {
  */
 export function decodeSerfPushPull(reader: MsgpackReader, known?: KnownSlots): SerfPushPull {
   const message = emptySerfPushPull();
-  for (let entries = reader.map(); entries > 0; entries--) {
-    switch (reader.string()) {
-      case "LTime":
-        message.ltime = readTime(reader);
-        break;
-      case "EventLTime":
-        message.eventLTime = readTime(reader);
-        break;
-      case "QueryLTime":
-        message.queryLTime = readTime(reader);
-        break;
-      case "StatusLTimes":
-        for (let count = reader.map(); count > 0; count--) {
-          const node = readName(reader);
-          const ltime = readTime(reader);
-          if (node !== undefined) message.statusLTimes.push([node, ltime]);
-        }
-        break;
-      case "LeftMembers": {
-        const count = reader.array(LIMITS.pushPullNodes) ?? 0;
-        for (let i = 0; i < count; i++) {
-          const node = readName(reader);
-          if (node !== undefined) message.leftMembers.push(node);
-        }
-        break;
+  reader.fields({
+    LTime: () => message.ltime = readTime(reader),
+    EventLTime: () => message.eventLTime = readTime(reader),
+    QueryLTime: () => message.queryLTime = readTime(reader),
+    StatusLTimes: () => {
+      for (let count = reader.map(); count > 0; count--) {
+        const node = readName(reader);
+        const ltime = readTime(reader);
+        if (node !== undefined) message.statusLTimes.push([node, ltime]);
       }
-      case "Events": {
-        const count = reader.array(LIMITS.eventSlots) ?? 0;
-        for (let i = 0; i < count; i++) {
-          if (known?.skip(reader)) continue;
-          const slot = readSlot(reader);
-          known?.passed(slot.ltime);
-          if (slot.events.length > 0) message.events.push(slot);
-        }
-        break;
+    },
+    LeftMembers: () => {
+      const count = reader.array(LIMITS.pushPullNodes) ?? 0;
+      for (let i = 0; i < count; i++) {
+        const node = readName(reader);
+        if (node !== undefined) message.leftMembers.push(node);
       }
-      default:
-        reader.skip();
-    }
-  }
+    },
+    Events: () => {
+      const count = reader.array(LIMITS.eventSlots) ?? 0;
+      for (let i = 0; i < count; i++) {
+        if (known?.skip(reader)) continue;
+        const slot = readSlot(reader);
+        known?.passed(slot.ltime);
+        if (slot.events.length > 0) message.events.push(slot);
+      }
+    },
+  });
   return message;
 }
 
@@ -178,11 +166,9 @@ function readSlot(reader: MsgpackReader): EventSlot {
 
 function readEvent(reader: MsgpackReader): { name: string; payload: Uint8Array | undefined } {
   const event: { name: string; payload: Uint8Array | undefined } = { name: "", payload: undefined };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    const field = reader.string();
-    if (field === "Name") event.name = reader.string(LIMITS.packetBytes);
-    else if (field === "Payload") event.payload = reader.copy(LIMITS.packetBytes);
-    else reader.skip();
-  }
+  reader.fields({
+    Name: () => event.name = reader.string(LIMITS.packetBytes),
+    Payload: () => event.payload = reader.copy(LIMITS.packetBytes),
+  });
   return event;
 }

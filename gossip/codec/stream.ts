@@ -274,9 +274,6 @@ class StreamScan {
 /** Decodes the header of a user message on a stream. Returns the length of the body. */
 function decodeUserHeader(reader: MsgpackReader): number {
   let length = 0;
-  for (let entries = reader.map(); entries > 0; entries--) {
-    if (reader.string() === "UserMsgLen") length = reader.uint(LIMITS.userStateBytes);
-    else reader.skip();
-  }
+  reader.fields({ UserMsgLen: () => length = reader.uint(LIMITS.userStateBytes) });
   return length;
 }
