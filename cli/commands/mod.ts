@@ -38,7 +38,7 @@ import { addImageCommands } from "./images/mod.ts";
 import { addInstallCommands } from "./install/mod.ts";
 import { addUpgradeCommands } from "./upgrade/mod.ts";
 import type { Io } from "../io.ts";
-import { addClientOptions, jsonOption } from "../options/mod.ts";
+import { addClientOptions, jsonOption, lazyAction, switchOption } from "../options/mod.ts";
 import { onlyFlag } from "../options/settings.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
 import { addExec } from "./workloads/everyday.ts";
@@ -89,7 +89,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
 
   program.command("version").description("print Hypercore's version, build and runtime")
     .addOption(jsonOption())
-    .addOption(onlyFlag(new Option("--short", "print only the version number")))
+    .addOption(switchOption("--short", "print only the version number"))
     .addOption(onlyFlag(new Option("-f, --format <format>").choices(["pretty", "json"]).hideHelp()))
     .action(async ({ json, short, format }) => {
       const info = versionInfo();
@@ -114,10 +114,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
         ["workloads", "nodes", "images", "apps", "services", "contexts"] as const,
       ),
     )
-    .action(async (kind, options) => {
-      const { names } = await import("./names.ts");
-      finish(await names(kind, options, io));
-    });
+    .action(lazyAction(async () => (await import("./names.ts")).names, { io, finish }));
 
   addSpellings(program);
   return program;

@@ -19,6 +19,7 @@ import {
   jsonOption,
   type OptionsOf,
   parsed,
+  switchOption,
   verboseOption,
 } from "./mod.ts";
 import { mountDataOption } from "./mount_data.ts";
@@ -224,7 +225,7 @@ export function addRunOptions(command: Command): () => RunOptions {
     "do not allocate a terminal (a service gets one by default when run from a terminal)",
   );
   const whole = command.option("--rm", "remove the container when it exits")
-    .addOption(onlyFlag(new Option("-d, --detach", "run the container in the background, and print its id")))
+    .addOption(switchOption("-d, --detach", "run the container in the background, and print its id"))
     .addOption(
       onlyFlag(
         new Option("--pull <policy>", "when to pull the image; overrides the service's pull_policy").choices(
@@ -237,15 +238,13 @@ export function addRunOptions(command: Command): () => RunOptions {
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(
-      onlyFlag(
-        new Option(
-          "-y, --yes",
-          "grant the container the access that it needs outside the project, such as host paths, without asking",
-        ),
+      switchOption(
+        "-y, --yes",
+        "grant the container the access that it needs outside the project, such as host paths, without asking",
       ),
     )
     .addOption(grantOption())
-    .addOption(onlyFlag(new Option("--build", "rebuild the service's image even if it already exists")))
+    .addOption(switchOption("--build", "rebuild the service's image even if it already exists"))
     .option(
       "--detach-keys <keys>",
       "key sequence that disconnects and leaves the process running",

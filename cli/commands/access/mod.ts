@@ -7,7 +7,7 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, collected, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, collected, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger, parseMemoryMib, parseMilliCpus } from "../../parse/values.ts";
 
@@ -24,24 +24,17 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
   const certificates = clientCommand(program, "certificates")
     .description("list the workloads' domains and their HTTPS certificates")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { certificates } = await import("./certificates.ts");
-      finish(await certificates(options, io));
-    });
+    .action(lazyAction(async () => (await import("./certificates.ts")).certificates, { io, finish }));
   clientCommand(certificates, "renew").description("request a new HTTPS certificate for a domain now")
     .argument("<domain>", "a domain that `certificates` lists")
-    .action(async (domain, options) => {
-      const { certificatesRenew } = await import("./certificates.ts");
-      finish(await certificatesRenew(domain, options, io));
-    });
+    .action(lazyAction(async () => (await import("./certificates.ts")).certificatesRenew, { io, finish }));
   clientCommand(certificates, "replace-key").description(
     "replace the key of the cluster's account at the certificate authority (ACME)",
   )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { certificatesReplaceKey } = await import("./certificates.ts");
-      finish(await certificatesReplaceKey(options, io));
-    });
+    .action(
+      lazyAction(async () => (await import("./certificates.ts")).certificatesReplaceKey, { io, finish }),
+    );
   clientCommand(program, "audit")
     .description("print the audit log of all nodes: who did what, and when")
     .option("--node <node>", "only the entries of this node, by name or id")
@@ -60,10 +53,7 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
       ),
     )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { audit } = await import("./audit.ts");
-      finish(await audit(options, io));
-    });
+    .action(lazyAction(async () => (await import("./audit.ts")).audit, { io, finish }));
 }
 
 function addTokenCommands(program: Command, io: Io, finish: Finish): void {
@@ -89,10 +79,7 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { tokenCreate } = await import("./token.ts");
-      finish(await tokenCreate(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).tokenCreate, { io, finish }));
   withRights(clientCommand(token, "update"))
     .description(
       "change what a token may use, and keep its secret; each given list replaces the old one, and '' empties it",
@@ -100,40 +87,25 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
     .argument("<name>", "token name")
     .option("--no-data", "withdraw the right that --data gives")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { tokenUpdate } = await import("./token.ts");
-      finish(await tokenUpdate(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).tokenUpdate, { io, finish }));
   clientCommand(token, "show").description(
     "show the token in use: its name, its rights and the use of its limits",
   )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { tokenShow } = await import("./token.ts");
-      finish(await tokenShow(options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).tokenShow, { io, finish }));
   clientCommand(token, "list").description("list the API tokens, without their secrets")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { tokenList } = await import("./token.ts");
-      finish(await tokenList(options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).tokenList, { io, finish }));
   clientCommand(token, "remove").description("remove an API token, and cancel its requests in progress")
     .argument("<name>", "token name")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { tokenRemove } = await import("./token.ts");
-      finish(await tokenRemove(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).tokenRemove, { io, finish }));
   clientCommand(token, "replace-key")
     .description(
       "replace the key of the API's self-signed TLS certificates, and print the new value for --api-pin",
     )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { replaceApiKey } = await import("./token.ts");
-      finish(await replaceApiKey(options, io));
-    });
+    .action(lazyAction(async () => (await import("./token.ts")).replaceApiKey, { io, finish }));
 }
 
 /** Adds the options that say what a token with a scope may use. */

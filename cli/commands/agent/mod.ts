@@ -4,11 +4,11 @@
  * agent.ts runs the agent as a process: signals, its log, and notifications for systemd.
  */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { onlyFlag } from "../../options/settings.ts";
 import { addAgentOptions } from "./options.ts";
+import { switchOption } from "../../options/mod.ts";
 
 /** Adds `hypercore agent`. Returns the command. */
 export function addAgentCommand(program: Command, io: Io, finish: Finish): Command {
@@ -18,29 +18,21 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .description("run the agent, Hypercore's daemon, in the foreground")
     .argument("[address]", "address of a node of the cluster to join")
     .addOption(
-      onlyFlag(
-        new Option("--stop-workloads", "stop the workloads that an earlier agent left running, and exit"),
+      switchOption("--stop-workloads", "stop the workloads that an earlier agent left running, and exit"),
+    )
+    .addOption(
+      switchOption(
+        "--release-folders",
+        "remove the mounts of managed directories from this machine, and exit",
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--release-folders",
-          "remove the mounts of managed directories from this machine, and exit",
-        ),
+      switchOption(
+        "--guard-folders",
+        "make managed directories fail instead of looking empty while they are not mounted (run by systemd)",
       ),
     )
-    .addOption(
-      onlyFlag(
-        new Option(
-          "--guard-folders",
-          "make managed directories fail instead of looking empty while they are not mounted (run by systemd)",
-        ),
-      ),
-    )
-    .addOption(
-      onlyFlag(new Option("--self-test", "check that this executable works on this machine, and exit")),
-    )
+    .addOption(switchOption("--self-test", "check that this executable works on this machine, and exit"))
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {

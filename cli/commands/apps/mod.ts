@@ -35,6 +35,7 @@ import {
   grantOption,
   impliedOption,
   jsonOption,
+  lazyAction,
   parsed,
   switchOption,
   verboseOption,
@@ -52,16 +53,14 @@ export function addUp(program: Command, io: Io, finish: Finish): void {
   deployCommand(program, "up").description(
     "start or update the services of a Compose file, like docker compose up -d",
   )
-    .addOption(
-      onlyFlag(new Option("--remove-orphans", "remove services that are no longer in the Compose files")),
-    )
+    .addOption(switchOption("--remove-orphans", "remove services that are no longer in the Compose files"))
     .addOption(
       onlyFlag(
         new Option("--no-recreate", "do not update services that already exist").conflicts("forceRecreate"),
       ),
     )
     .addOption(onlyFlag(collected("--scale <service=count>", "number of replicas of a service", parseScale)))
-    .addOption(onlyFlag(new Option("--wait", "fail if any service has failed or is unhealthy")))
+    .addOption(switchOption("--wait", "fail if any service has failed or is unhealthy"))
     .addOption(
       onlyFlag(
         parsed(
@@ -94,10 +93,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
   )
     .addOption(impliedOption("--wait"))
     .addOption(impliedOption("--remove-orphans"))
-    .action(async (services, options) => {
-      const { runUp } = await import("./up.ts");
-      finish(await runUp(services, options, io));
-    });
+    .action(lazyAction(async () => (await import("./up.ts")).runUp, { io, finish }));
   addImageCommands(program, io, finish);
   addConfigCommand(program, io, finish);
   clientCommand(program, "apps").alias("ls").addOption(impliedOption("-a, --all")).description(
@@ -105,10 +101,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
   )
     .addArgument(argument("[app]", "name of an application", parseName))
     .addOption(jsonOption())
-    .action(async (app, options) => {
-      const { apps } = await import("./apps.ts");
-      finish(await apps(app, options, io));
-    });
+    .action(lazyAction(async () => (await import("./apps.ts")).apps, { io, finish }));
   clientCommand(program, "checkout").description(
     "write a deployed application's Compose project to a directory on this machine",
   )
@@ -117,10 +110,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       "[dir]",
       "where to write it; for root on a node, this becomes the application's project directory (default: a copy in ./APP)",
     )
-    .action(async (app, directory, options) => {
-      const { checkout } = await import("./checkout/mod.ts");
-      finish(await checkout(app, directory, options, io));
-    });
+    .action(lazyAction(async () => (await import("./checkout/mod.ts")).checkout, { io, finish }));
   clientCommand(program, "rollback").description("roll an application back to an earlier revision")
     .addArgument(argument("[app]", "application name (default: the current project)", parseName))
     .addArgument(
@@ -131,32 +121,22 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "-y, --yes",
-          "accept an earlier image on later data, weaker routes, and the revision's grants, without asking",
-        ),
+      switchOption(
+        "-y, --yes",
+        "accept an earlier image on later data, weaker routes, and the revision's grants, without asking",
       ),
     )
     .addOption(mountDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())
-    .action(async (app, revision, options) => {
-      const { rollback } = await import("./changes.ts");
-      finish(await rollback(app, revision, options, io));
-    });
+    .action(lazyAction(async () => (await import("./changes.ts")).rollback, { io, finish }));
   clientCommand(program, "scale").description("change the number of replicas of services")
     .argument("<services...>", "SERVICE=N in a project, or APP/SERVICE=N")
-    .addOption(
-      onlyFlag(new Option("-y, --yes", "let several replicas write to the same data, without asking")),
-    )
+    .addOption(switchOption("-y, --yes", "let several replicas write to the same data, without asking"))
     .addOption(impliedOption("--no-deps"))
     .addOption(verboseOption())
     .addOption(jsonOption())
-    .action(async (services, options) => {
-      const { scale } = await import("./changes.ts");
-      finish(await scale(services, options, io));
-    });
+    .action(lazyAction(async () => (await import("./changes.ts")).scale, { io, finish }));
   workloadCommand(program, "update").description(
     "replace the image of a service or workload, with a rolling update",
   )
@@ -171,8 +151,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
 }
 
 function laterDataOption() {
-  return onlyFlag(
-    new Option("-y, --yes", "start an earlier image on data that a later image has run on, without asking"),
+  return switchOption(
+    "-y, --yes",
+    "start an earlier image on data that a later image has run on, without asking",
   );
 }
 
@@ -181,9 +162,7 @@ function deployCommand(program: Command, name: "up" | "deploy") {
   return composeCommand(program, name)
     .argument("[services...]", "deploy only these services and their dependencies")
     .option("--no-deps", "do not deploy the dependencies of the named services")
-    .addOption(
-      onlyFlag(new Option("--force-recreate", "recreate the containers even if nothing has changed")),
-    )
+    .addOption(switchOption("--force-recreate", "recreate the containers even if nothing has changed"))
     .addOption(impliedOption("-d, --detach"))
     .addOption(
       onlyFlag(
@@ -241,11 +220,9 @@ function deployCommand(program: Command, name: "up" | "deploy") {
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--no-from-docker",
-          "start with empty volumes, even though Docker has data for this project",
-        ),
+      switchOption(
+        "--no-from-docker",
+        "start with empty volumes, even though Docker has data for this project",
       ),
     )
     .addOption(
@@ -265,19 +242,15 @@ function deployCommand(program: Command, name: "up" | "deploy") {
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--in-place",
-          "bind-mount the project's files from where they are on this node (default for root on a node)",
-        ),
+      switchOption(
+        "--in-place",
+        "bind-mount the project's files from where they are on this node (default for root on a node)",
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--no-in-place",
-          "upload copies of the project's files instead of bind-mounting them; later deploys do the same",
-        ),
+      switchOption(
+        "--no-in-place",
+        "upload copies of the project's files instead of bind-mounting them; later deploys do the same",
       ),
     )
     .addOption(
@@ -337,10 +310,7 @@ function addImageCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(impliedOption("--ignore-buildable"))
     .addOption(impliedOption("--no-parallel"))
     .addOption(jsonOption())
-    .action(async (services, options) => {
-      const { pull } = await import("./pull.ts");
-      finish(await pull(services, options, io));
-    });
+    .action(lazyAction(async () => (await import("./pull.ts")).pull, { io, finish }));
   const build = composeCommand(program, "build").description(
     "build the images of services; the next up uses them",
   )
@@ -353,10 +323,7 @@ function addImageCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(switchOption("--with-dependencies", "also build the images of their dependencies"))
     .addOption(switchOption("-q, --quiet", "print only errors"))
     .addOption(progressOption().hideHelp())
-    .action(async (services, options) => {
-      const { buildServices } = await import("./build.ts");
-      finish(await buildServices(services, options, io));
-    });
+    .action(lazyAction(async () => (await import("./build.ts")).buildServices, { io, finish }));
   // Accepted for compatibility. Docker Compose ignores these flags too.
   for (const flag of ["--compress", "--force-rm", "--no-rm", "--parallel"]) {
     build.addOption(impliedOption(flag));
@@ -381,21 +348,16 @@ function addConfigCommand(program: Command, io: Io, finish: Finish): void {
     .addOption(switchOption("--volumes", "list the services' named volumes"))
     .addOption(switchOption("--networks", "list the services' networks"))
     .addOption(switchOption("--profiles", "list all profiles"))
-    .action(async (services, options) => {
-      const { config } = await import("./config.ts");
-      finish(await config(services, options, io));
-    });
+    .action(lazyAction(async () => (await import("./config.ts")).config, { io, finish }));
 }
 
 /** Adds a command that reads Compose files. */
 function composeCommand(program: Command, name: string) {
   return addClientOptions(addProjectOptions(program.command(name)))
     .addOption(
-      onlyFlag(
-        new Option(
-          "-y, --yes",
-          "do not ask before granting access outside the project, such as host paths, or before returning to an earlier image",
-        ),
+      switchOption(
+        "-y, --yes",
+        "do not ask before granting access outside the project, such as host paths, or before returning to an earlier image",
       ),
     )
     .addOption(grantOption());

@@ -12,6 +12,7 @@ import {
   apiPinOption,
   argument,
   jsonOption,
+  lazyAction,
   tokenOption,
 } from "../../options/mod.ts";
 import { parseName } from "../../parse/values.ts";
@@ -31,16 +32,10 @@ export function addContextCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(apiCaOption())
     .addOption(apiPinOption())
     .addOption(tokenOption())
-    .action(async (name, options) => {
-      const { contextAdd } = await import("./context.ts");
-      finish(await contextAdd(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./context.ts")).contextAdd, { io, finish }));
   context.command("list").description("list the saved clusters (contexts); * marks the current one")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { contextList } = await import("./context.ts");
-      finish(await contextList(options, io));
-    });
+    .action(lazyAction(async () => (await import("./context.ts")).contextList, { io, finish }));
   context.command("use").description(
     'connect later commands to this saved cluster; "local" is the agent on this machine',
   )

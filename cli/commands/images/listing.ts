@@ -3,7 +3,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the command `image` with its subcommand `list`. Returns that command. */
 export function addImageListing(program: Command, io: Io, finish: Finish): Command {
@@ -12,9 +12,6 @@ export function addImageListing(program: Command, io: Io, finish: Finish): Comma
   );
   clientCommand(image, "list").description("list the node's images")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { imageList } = await import("./list.ts");
-      finish(await imageList(options, io));
-    });
+    .action(lazyAction(async () => (await import("./list.ts")).imageList, { io, finish }));
   return image;
 }

@@ -7,7 +7,7 @@
 import { Argument, type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 import { addImageListing } from "./listing.ts";
 
 /** Adds the commands for images. */
@@ -16,10 +16,7 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
   clientCommand(image, "pull").description("pull an image from its registry")
     .addArgument(new Argument("<ref>", "image name, e.g. nginx:1").argParser((text: string) => text))
     .addOption(jsonOption())
-    .action(async (ref, options) => {
-      const { imagePull } = await import("./image.ts");
-      finish(await imagePull(ref, options, io));
-    });
+    .action(lazyAction(async () => (await import("./image.ts")).imagePull, { io, finish }));
   clientCommand(image, "load").description(
     "load images from a tar archive, as written by docker save or in OCI layout",
   )
@@ -29,25 +26,16 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       "name for the loaded image; if the archive has several, the repository name under which they keep their tags",
     )
     .addOption(jsonOption())
-    .action(async (file, options) => {
-      const { imageLoad } = await import("./image.ts");
-      finish(await imageLoad(file, options, io));
-    });
+    .action(lazyAction(async () => (await import("./image.ts")).imageLoad, { io, finish }));
   clientCommand(image, "push").description(
     "upload an image from the local Docker or Podman to the cluster, skipping layers that are already there",
   )
     .argument("<ref>", "image name, e.g. nginx:1")
     .option("--archive <file>", "read the image from this OCI archive instead of Docker or Podman")
     .addOption(jsonOption())
-    .action(async (ref, options) => {
-      const { imagePush } = await import("./image.ts");
-      finish(await imagePush(ref, options, io));
-    });
+    .action(lazyAction(async () => (await import("./image.ts")).imagePush, { io, finish }));
   clientCommand(image, "remove").description("remove an image")
     .argument("<ref>", "image name, e.g. nginx:1")
     .addOption(jsonOption())
-    .action(async (ref, options) => {
-      const { imageRemove } = await import("./image.ts");
-      finish(await imageRemove(ref, options, io));
-    });
+    .action(lazyAction(async () => (await import("./image.ts")).imageRemove, { io, finish }));
 }

@@ -9,7 +9,7 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { addLocalOptions, parsed } from "../../options/mod.ts";
+import { addLocalOptions, parsed, switchOption } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { floatingAddressOption, ingressCommandOption } from "../agent/ingress_options.ts";
 import { advertiseOption } from "../agent/options.ts";
@@ -64,8 +64,8 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(floatingAddressOption()))
     .addOption(onlyFlag(ingressCommandOption()))
-    .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
-    .addOption(onlyFlag(new Option("--vm", "also install or update the software that microVMs need")))
+    .addOption(switchOption("-y, --yes", "install missing packages without asking"))
+    .addOption(switchOption("--vm", "also install or update the software that microVMs need"))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .action(async (options) => {
       if (isForClient(options)) return finish(await (await import("./client.ts")).installClient(options, io));

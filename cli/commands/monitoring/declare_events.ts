@@ -3,7 +3,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { parsePointInTime } from "../../parse/duration.ts";
 
 export function addEvents(program: Command, io: Io, finish: Finish): void {
@@ -26,8 +26,5 @@ export function addEvents(program: Command, io: Io, finish: Finish): void {
       parsed("--until <time>", "stop at this time, or at a duration ago; 0s means now", parsePointInTime),
     )
     .addOption(jsonOption())
-    .action(async (ids, options) => {
-      const { events } = await import("./events.ts");
-      finish(await events(ids, options, io));
-    });
+    .action(lazyAction(async () => (await import("./events.ts")).events, { io, finish }));
 }

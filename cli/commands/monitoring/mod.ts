@@ -3,10 +3,10 @@
  * serves the dashboard of a remote agent on this machine.
  */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import type { Command } from "@commander-js/extra-typings";
 import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed, switchOption } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { addEvents } from "./declare_events.ts";
@@ -18,7 +18,7 @@ export function addMonitoringCommands(program: Command, io: Io, finish: Finish):
   )
     .argument("[app]", "only this application, or the workload with this name")
     .option("--all", "also show notes and forecasts that need no action")
-    .addOption(onlyFlag(new Option("--safe-to-reboot", "wait until any one node can reboot without harm")))
+    .addOption(switchOption("--safe-to-reboot", "wait until any one node can reboot without harm"))
     .addOption(onlyFlag(parsed(
       "--timeout <duration>",
       "how long --safe-to-reboot waits (default: 30m)",
@@ -38,9 +38,6 @@ export function addMonitoringCommands(program: Command, io: Io, finish: Finish):
       finish(await check(app, options, io));
     });
   clientCommand(program, "dashboard").description("print a one-time login link for the dashboard")
-    .action(async (options) => {
-      const { dashboard } = await import("./dashboard.ts");
-      finish(await dashboard(options, io));
-    });
+    .action(lazyAction(async () => (await import("./dashboard.ts")).dashboard, { io, finish }));
   addEvents(program, io, finish);
 }

@@ -3,7 +3,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the command `node` with its subcommand `list`. Returns that command. */
 export function addNodeListing(program: Command, io: Io, finish: Finish): Command {
@@ -12,9 +12,6 @@ export function addNodeListing(program: Command, io: Io, finish: Finish): Comman
     .addOption(jsonOption())
     .option("--status <status>", "only nodes with this status: alive, leaving, left or failed")
     .option("--detailed", "also show the nodes' tags")
-    .action(async (options) => {
-      const { members } = await import("./members.ts");
-      finish(await members(options, io));
-    });
+    .action(lazyAction(async () => (await import("./members.ts")).members, { io, finish }));
   return node;
 }

@@ -12,7 +12,9 @@ import {
   clientCommand,
   collected,
   jsonOption,
+  lazyAction,
   parsed,
+  switchOption,
 } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { advertiseOption } from "../agent/options.ts";
@@ -49,24 +51,15 @@ function addMemberCommands(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "join").description("connect this node to other nodes of the cluster, by address")
     .argument("<addresses...>", "host[:port] of the nodes to contact")
     .addOption(jsonOption())
-    .action(async (addresses, options) => {
-      const { join } = await import("./join.ts");
-      finish(await join(addresses, options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).join, { io, finish }));
   clientCommand(parent, "leave").description(
     "take this node out of the cluster and stop its agent; its containers keep running",
   )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { leave } = await import("./join.ts");
-      finish(await leave(options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).leave, { io, finish }));
   clientCommand(parent, "info").description("show the state of this node's agent and of its cluster")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { info } = await import("./info.ts");
-      finish(await info(options, io));
-    });
+    .action(lazyAction(async () => (await import("./info.ts")).info, { io, finish }));
 }
 
 function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
@@ -90,10 +83,7 @@ function addDrainCommands(parent: Command, io: Io, finish: Finish): void {
     .argument("<node>", "name or id of the node")
     .addOption(minUptimeOption())
     .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { drain } = await import("./drain.ts");
-      finish(await drain(node, options, io));
-    });
+    .action(lazyAction(async () => (await import("./drain.ts")).drain, { io, finish }));
 }
 
 function addMoveCommand(program: Command, io: Io, finish: Finish): void {
@@ -104,10 +94,7 @@ function addMoveCommand(program: Command, io: Io, finish: Finish): void {
     .option("--to <node>", "name or id of the target node (default: chosen by the scheduler)")
     .addOption(minUptimeOption())
     .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { move } = await import("./drain.ts");
-      finish(await move(id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./drain.ts")).move, { io, finish }));
 }
 
 function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
@@ -117,10 +104,7 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
     .argument("<node>", "node name")
     .option("--prune", "also remove the node from the list of nodes")
     .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { forceLeave } = await import("./join.ts");
-      finish(await forceLeave(node, options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).forceLeave, { io, finish }));
   clientCommand(gossip, "rtt").description("estimate the round-trip time between two nodes")
     .argument("<node>", "node name")
     .argument("[other]", "node name (default: this agent's node)")
@@ -131,10 +115,7 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
     });
   clientCommand(gossip, "reachability").description("check which nodes respond to gossip")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { reachability } = await import("./gossip.ts");
-      finish(await reachability(options, io));
-    });
+    .action(lazyAction(async () => (await import("./gossip.ts")).reachability, { io, finish }));
 }
 
 function addRevocationCommands(parent: Command, io: Io, finish: Finish): void {
@@ -143,19 +124,13 @@ function addRevocationCommands(parent: Command, io: Io, finish: Finish): void {
   )
     .argument("<node>", "name or id of the node")
     .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { revoke } = await import("./members.ts");
-      finish(await revoke(node, options, io));
-    });
+    .action(lazyAction(async () => (await import("./members.ts")).revoke, { io, finish }));
   clientCommand(parent, "review").description(
     "list the changes, such as to tokens or settings, that revoked nodes made and you have not yet confirmed",
   )
     .argument("[node]", "name or id of a revoked node (default: all revoked nodes)")
     .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { review } = await import("./members.ts");
-      finish(await review(node, options, io));
-    });
+    .action(lazyAction(async () => (await import("./members.ts")).review, { io, finish }));
   const descriptions = {
     confirm: "accept the changes that a revoked node made; quarantined changes take effect again",
     discard: "discard the quarantined changes that a revoked node made",
@@ -195,23 +170,14 @@ function addJoinTokenCommands(parent: Command, io: Io, finish: Finish): void {
         .default(1),
     )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { createJoinToken } = await import("./join.ts");
-      finish(await createJoinToken(options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).createJoinToken, { io, finish }));
   clientCommand(tokens, "list").description("list the join tokens that have not expired")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { listJoinTokens } = await import("./join.ts");
-      finish(await listJoinTokens(options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).listJoinTokens, { io, finish }));
   clientCommand(tokens, "remove").description("revoke a join token")
     .argument("<token>", "id of the join token")
     .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { removeJoinToken } = await import("./join.ts");
-      finish(await removeJoinToken(id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./join.ts")).removeJoinToken, { io, finish }));
 }
 
 function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
@@ -295,7 +261,7 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
     "withdraw a permission given with `node allow` or `deploy`, and stop the workloads that need it",
   )
     .argument("<what...>", allowances)
-    .addOption(onlyFlag(new Option("-y, --yes", "stop the workloads without asking")))
+    .addOption(switchOption("-y, --yes", "stop the workloads without asking"))
     .action(async (texts, options) => {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
@@ -304,22 +270,16 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
     "let workloads start without an unmounted disk of this machine, after you have moved their files off it",
   )
     .argument("<path>", "the path that a workload mounts, or the disk's mount point for all paths on it")
-    .action(async (path, options) => {
-      const { forgetDisk } = await import("./node_forget_disk.ts");
-      finish(await forgetDisk(path, options, io));
-    });
+    .action(lazyAction(async () => (await import("./node_forget_disk.ts")).forgetDisk, { io, finish }));
   clientCommand(node, "remove")
     .description(
       "remove a healthy node from the cluster, after moving its workloads and data to the other nodes",
     )
     .argument("<node>", "name or id of the node")
-    .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
+    .addOption(switchOption("-y, --yes", "do not ask for confirmation"))
     .option("--dry-run", "show what would move and what blocks the removal, without changing anything")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { nodeRemove } = await import("./node_remove.ts");
-      finish(await nodeRemove(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./node_remove.ts")).nodeRemove, { io, finish }));
   clientCommand(node, "lost")
     .description(
       "declare dead nodes permanently lost, and restart their workloads from mirrors or backups; data that only they had is discarded",
@@ -327,13 +287,10 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
     .argument("<node...>", "names or ids of the nodes")
     // Accept `--yes` only on the command line. From a variable or settings file, it would silently confirm
     // every later `node lost`.
-    .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
+    .addOption(switchOption("-y, --yes", "do not ask for confirmation"))
     .option("--dry-run", "show what would be restored and what would be lost, without changing anything")
     .addOption(jsonOption())
-    .action(async (nodes, options) => {
-      const { nodeLost } = await import("./node_lost.ts");
-      finish(await nodeLost(nodes, options, io));
-    });
+    .action(lazyAction(async () => (await import("./node_lost.ts")).nodeLost, { io, finish }));
 }
 
 function addSshCommands(node: Command, io: Io, finish: Finish): void {
@@ -350,18 +307,12 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "SSH private key to log in with")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
-    .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
-    .action(async (destination, options) => {
-      const { nodeAdd } = await import("./node_add.ts");
-      finish(await nodeAdd(destination, options, io));
-    });
+    .addOption(switchOption("-y, --yes", "install missing packages without asking"))
+    .action(lazyAction(async () => (await import("./node_add.ts")).nodeAdd, { io, finish }));
   addLocalOptions(node.command("dial-stdio", { hidden: true })).description(
     "relay standard input and output to this node's API; run over ssh by --api ssh://",
   )
-    .action(async (options) => {
-      const { dialStdio } = await import("./dial_stdio.ts");
-      finish(await dialStdio(options, io));
-    });
+    .action(lazyAction(async () => (await import("./dial_stdio.ts")).dialStdio, { io, finish }));
   node.command("guard-deployment", { hidden: true }).description(
     "roll back a deploy if its command is killed; started by up and deploy",
   )

@@ -12,6 +12,7 @@ import {
   collected,
   configOption,
   jsonOption,
+  lazyAction,
   parsed,
 } from "../../options/mod.ts";
 import {
@@ -33,16 +34,10 @@ export function addPolicyCommands(program: Command, io: Io, finish: Finish): voi
     .argument("<files...>", "policy files")
     .addOption(configOption())
     .addOption(jsonOption())
-    .action(async (files, options) => {
-      const { policyCheck } = await import("./policy.ts");
-      finish(await policyCheck(files, options, io));
-    });
+    .action(lazyAction(async () => (await import("./policy.ts")).policyCheck, { io, finish }));
   clientCommand(policy, "show").description("print the cluster policy that this node's agent has loaded")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { policyShow } = await import("./policy.ts");
-      finish(await policyShow(options, io));
-    });
+    .action(lazyAction(async () => (await import("./policy.ts")).policyShow, { io, finish }));
   clientCommand(policy, "explain")
     .description(
       "show which nodes would accept a workload and why the others would reject it, without starting it",
@@ -73,8 +68,5 @@ export function addPolicyCommands(program: Command, io: Io, finish: Finish): voi
     .addOption(new Option("--runtime <name>", "container runtime of the workload to try (default: runc)"))
     .addOption(new Option("--alone", "apply only the given policy, and ignore the cluster's policy"))
     .addOption(jsonOption())
-    .action(async (file, options) => {
-      const { policyExplain } = await import("./policy.ts");
-      finish(await policyExplain(file, options, io));
-    });
+    .action(lazyAction(async () => (await import("./policy.ts")).policyExplain, { io, finish }));
 }

@@ -7,7 +7,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the commands for secrets and registry credentials. */
 export function addSecretCommands(program: Command, io: Io, finish: Finish): void {
@@ -20,25 +20,16 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
     .argument("<name>", "secret name")
     .option("--from-file <file>", "read the value from this file, keeping any trailing newline")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { secretSet } = await import("./secret.ts");
-      finish(await secretSet(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./secret.ts")).secretSet, { io, finish }));
   clientCommand(secret, "list").description(
     "list the secrets and the workloads that use them, without their values",
   )
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { secretList } = await import("./secret.ts");
-      finish(await secretList(options, io));
-    });
+    .action(lazyAction(async () => (await import("./secret.ts")).secretList, { io, finish }));
   clientCommand(secret, "remove").description("remove a secret that no workload uses")
     .argument("<name>", "secret name")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { secretRemove } = await import("./secret.ts");
-      finish(await secretRemove(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./secret.ts")).secretRemove, { io, finish }));
   clientCommand(program, "login").description(
     "log in to an image registry; all nodes then pull with these credentials",
   )
@@ -54,8 +45,5 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(program, "logout").description("remove an image registry's credentials from all nodes")
     .argument("[registry]", "registry host (default: docker.io)")
     .addOption(jsonOption())
-    .action(async (registry, options) => {
-      const { logout } = await import("./login.ts");
-      finish(await logout(registry, options, io));
-    });
+    .action(lazyAction(async () => (await import("./login.ts")).logout, { io, finish }));
 }

@@ -7,7 +7,14 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { addLocalOptions, clientCommand, jsonOption, parsed, workloadCommand } from "../../options/mod.ts";
+import {
+  addLocalOptions,
+  clientCommand,
+  jsonOption,
+  lazyAction,
+  parsed,
+  workloadCommand,
+} from "../../options/mod.ts";
 import { parsePointInTime } from "../../parse/duration.ts";
 import { parseInteger, parseWorkloadId } from "../../parse/values.ts";
 
@@ -36,17 +43,11 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
         .conflicts("json"),
     )
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { usage } = await import("./usage.ts");
-      finish(await usage(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./usage.ts")).usage, { io, finish }));
   clientCommand(program, "beacon")
     .description("show each node's beacon: the latency, price and reputation that placement policies can use")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { beacon } = await import("./beacon.ts");
-      finish(await beacon(options, io));
-    });
+    .action(lazyAction(async () => (await import("./beacon.ts")).beacon, { io, finish }));
 }
 
 /** Adds `identity`, with the commands for the key of this node. */
@@ -66,17 +67,11 @@ export function addIdentityCommands(parent: Command, io: Io, finish: Finish): vo
       .addOption(jsonOption());
   withFile("show").description("print the node's id and public key")
     .option("--pem", "print only the public key, in PEM format for openssl")
-    .action(async (options) => {
-      const { identityShow } = await import("./identity.ts");
-      finish(await identityShow(options, io));
-    });
+    .action(lazyAction(async () => (await import("./identity.ts")).identityShow, { io, finish }));
   withFile("rotate").description(
     "replace the node's key; the node keeps its id",
   )
-    .action(async (options) => {
-      const { identityRotate } = await import("./identity.ts");
-      finish(await identityRotate(options, io));
-    });
+    .action(lazyAction(async () => (await import("./identity.ts")).identityRotate, { io, finish }));
 }
 
 /** Adds the command `attest`, which asks a node for a signed statement and verifies it. */
@@ -93,10 +88,7 @@ export function addAttestCommand(parent: Command, io: Io, finish: Finish): void 
       parsed("--workload <id>", "id or name of the workload that the statement is about", parseWorkloadId),
     )
     .addOption(jsonOption())
-    .action(async (node, options) => {
-      const { attest } = await import("./attest.ts");
-      finish(await attest(node, options, io));
-    });
+    .action(lazyAction(async () => (await import("./attest.ts")).attest, { io, finish }));
 }
 
 function addProofCommands(program: Command, io: Io, finish: Finish): void {
@@ -112,10 +104,7 @@ function addProofCommands(program: Command, io: Io, finish: Finish): void {
         (text) => parseInteger(text, 1, MAX_PROOFS),
       ),
     )
-    .action(async (id, options) => {
-      const { proofShow } = await import("./proof.ts");
-      finish(await proofShow(id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./proof.ts")).proofShow, { io, finish }));
   ofWorkload("verify").description(
     "verify the proofs of all runs of a workload or service, or an exported file given by its path",
   )
@@ -135,16 +124,10 @@ function addProofCommands(program: Command, io: Io, finish: Finish): void {
       new Option("--node-id <ids>", "for a file: ids of the nodes that you trust, separated by commas"),
     )
     .addOption(new Option("--hash <hash>", "fail unless one of the proofs has this hash"))
-    .action(async (id, options) => {
-      const { proofVerify } = await import("./proof.ts");
-      finish(await proofVerify(id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./proof.ts")).proofVerify, { io, finish }));
   ofWorkload("export").description(
     "print the proofs of all runs of a workload or service, for verification elsewhere",
   )
     .addOption(new Option("-o, --output <file>", "write to this new file instead of standard output"))
-    .action(async (id, options) => {
-      const { proofExport } = await import("./proof.ts");
-      finish(await proofExport(id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./proof.ts")).proofExport, { io, finish }));
 }

@@ -3,7 +3,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the command `volume` with its subcommands that list volumes. Returns that command. */
 export function addVolumeListing(program: Command, io: Io, finish: Finish): Command {
@@ -12,16 +12,10 @@ export function addVolumeListing(program: Command, io: Io, finish: Finish): Comm
   );
   clientCommand(volume, "list").description("list the volumes of all nodes")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { volumeList } = await import("./list.ts");
-      finish(await volumeList(options, io));
-    });
+    .action(lazyAction(async () => (await import("./list.ts")).volumeList, { io, finish }));
   clientCommand(volume, "inspect").description("print all details of a volume, as JSON")
     .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeInspect } = await import("./list.ts");
-      finish(await volumeInspect(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./list.ts")).volumeInspect, { io, finish }));
   return volume;
 }

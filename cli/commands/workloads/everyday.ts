@@ -6,7 +6,7 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, collected, jsonOption, parsed, switchOption } from "../../options/mod.ts";
+import { clientCommand, collected, jsonOption, lazyAction, parsed, switchOption } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parsePointInTime } from "../../parse/duration.ts";
 import { parseEnvEntry, parseInteger, parseWorkloadId } from "../../parse/values.ts";
@@ -123,9 +123,7 @@ export function addExec(parent: Command, io: Io, finish: Finish): void {
         parseWorkloadId,
       ),
     )
-    .addOption(
-      onlyFlag(new Option("-d, --detach", "run the command in the background, without input and output")),
-    )
+    .addOption(switchOption("-d, --detach", "run the command in the background, without input and output"))
     .option("-i, --interactive", "connect standard input (the default for a service, and with -T)")
     .option("-t, --tty", "allocate a terminal")
     .option(
@@ -149,8 +147,5 @@ export function addExec(parent: Command, io: Io, finish: Finish): void {
     .passThroughOptions()
     .argument("[id...]", "the service or workload, followed by the command and its arguments")
     .usage("[options] ID COMMAND [ARGUMENT…]")
-    .action(async (words, options) => {
-      const { exec } = await import("./exec.ts");
-      finish(await exec(words, options, io));
-    });
+    .action(lazyAction(async () => (await import("./exec.ts")).exec, { io, finish }));
 }

@@ -14,6 +14,7 @@ import {
   grantOption,
   impliedOption,
   jsonOption,
+  lazyAction,
   parsed,
   switchOption,
 } from "../../../options/mod.ts";
@@ -27,31 +28,29 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
   )
     .addOption(graceOption())
     .option("-v, --volumes", "also delete the anonymous volumes of a standalone workload")
-    .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
+    .action(lazyAction(async () => (await import("./stop.ts")).stop, { io, finish }));
 }
 
 /** Adds `start`, `restart` and the other lifecycle commands to the CLI. `stop` is added separately. */
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
   targetCommand(program, "start").description("start stopped services or workloads")
     .addOption(impliedOption("--wait"))
-    .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
+    .action(lazyAction(async () => (await import("./restart.ts")).start, { io, finish }));
   targetCommand(program, "restart").description(
     "restart services or workloads on their current nodes, one replica at a time",
   )
     .addOption(graceOption())
     .addOption(
-      onlyFlag(
-        new Option(
-          "-y, --yes",
-          "if a bind-mounted symbolic link now points elsewhere, mount the new target without asking",
-        ),
+      switchOption(
+        "-y, --yes",
+        "if a bind-mounted symbolic link now points elsewhere, mount the new target without asking",
       ),
     )
     .addOption(grantOption())
-    .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
+    .action(lazyAction(async () => (await import("./restart.ts")).restart, { io, finish }));
   targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
     .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
-    .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
+    .action(lazyAction(async () => (await import("./kill.ts")).kill, { io, finish }));
   targetCommand(program, "down").description("stop and remove the project's services; their volumes are kept")
     .addOption(graceOption())
     .option(
@@ -88,7 +87,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
         ),
       ),
     )
-    .addOption(onlyFlag(new Option("-y, --yes", "with --to-docker: do not ask for confirmation")))
+    .addOption(switchOption("-y, --yes", "with --to-docker: do not ask for confirmation"))
     .addOption(grantOption())
     .addOption(
       switchOption("--remove-orphans", "also remove services that are no longer in the Compose files"),
@@ -124,9 +123,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option("--offsite", "with --purge: also delete the application's data from the offsite backups"),
-      ),
+      switchOption("--offsite", "with --purge: also delete the application's data from the offsite backups"),
     )
     .addOption(
       onlyFlag(
@@ -136,7 +133,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
         ),
       ),
     )
-    .addOption(onlyFlag(new Option("-y, --yes", "the same as --force")))
+    .addOption(switchOption("-y, --yes", "the same as --force"))
     .action(async (ids, { yes, ...given }) => {
       const options = { ...given, force: given.force ?? yes };
       const run = options.scope !== undefined
