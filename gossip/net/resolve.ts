@@ -57,11 +57,11 @@ export async function resolveEndpoints(
   if (SRV_NAME.test(bare)) {
     let reason = "the service name has no record";
     const records = await resolver.service(bare, signal).catch((cause) => {
-      throw refuse(`the service name was not found: ${text(cause)}`, cause);
+      throw refuse(`the service name was not found: ${reasonOf(cause)}`, cause);
     });
     // One SRV target that cannot be resolved must not prevent a join through the other targets.
     for (const { host, port } of records.slice(0, MAX_ADDRESSES)) {
-      await add(host, port).catch((cause) => reason = text(cause));
+      await add(host, port).catch((cause) => reason = reasonOf(cause));
     }
     if (found.size === 0) throw refuse(reason);
     return [...found.values()];
@@ -70,12 +70,8 @@ export async function resolveEndpoints(
   const isText = parts?.host.includes(":") && Endpoint.parse(parts.host, 0) === undefined;
   if (parts === undefined || isText) throw refuse("it is not host:port");
   await add(parts.host, parts.port).catch((cause) => {
-    throw refuse(`the host name has no address: ${text(cause)}`, cause);
+    throw refuse(`the host name has no address: ${reasonOf(cause)}`, cause);
   });
   if (found.size === 0) throw refuse("the host name has no address");
   return [...found.values()];
-}
-
-function text(cause: unknown): string {
-  return reasonOf(cause);
 }

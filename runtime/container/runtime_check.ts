@@ -1,6 +1,4 @@
 import { existsSync, statSync } from "node:fs";
-import { DEFAULT_RUNTIME } from "../catalog/plans.ts";
-import type { ContainerSpec } from "../engine.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
@@ -11,6 +9,7 @@ import type { UserNamespaces } from "../userns/mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { killOrphanedProcesses, type ProcessOwner } from "./orphaned_processes.ts";
 import { TASK_TIMEOUT_MS } from "./task.ts";
+import { probeSpec } from "./probe_spec.ts";
 
 /**
  * How often a failed check of the container runtime is retried, and how often the OCI runtime's executable is
@@ -26,20 +25,7 @@ export const PROBE_ID = "runtime_probe";
  */
 const SYSTEM_DIRS = ["/bin", "/lib", "/lib64", "/usr"];
 
-const PROBE_SPEC: ContainerSpec = {
-  id: PROBE_ID,
-  image: "",
-  args: ["true"],
-  env: [],
-  milliCpus: 1_000,
-  memoryBytes: 64 << 20,
-  pidsLimit: 64,
-  tty: false,
-  stdin: false,
-  hostname: "probe",
-  runtime: { name: DEFAULT_RUNTIME, options: {} },
-  labels: {},
-};
+const PROBE_SPEC = probeSpec({ id: PROBE_ID, image: "", args: ["true"], hostname: "probe" });
 
 export interface RuntimeCheckOptions {
   /** Returns the path of the default OCI runtime. Throws if the runtime or its shim is missing. */

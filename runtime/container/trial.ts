@@ -1,14 +1,13 @@
-import { DEFAULT_RUNTIME } from "../catalog/plans.ts";
 import { inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
-import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { TRIAL_ID } from "../network/contract.ts";
 import type { EngineContext } from "./context.ts";
 import { Creation } from "./create.ts";
 import { removeContainer } from "./remove.ts";
 import { createLease, deleteLease, newLeaseId } from "./snapshot.ts";
+import { probeSpec } from "./probe_spec.ts";
 
 /**
  * Standard path of the C library's dynamic loader. It is the only program that every node has and that needs
@@ -16,20 +15,7 @@ import { createLease, deleteLease, newLeaseId } from "./snapshot.ts";
  */
 const LOADER = Deno.build.arch === "aarch64" ? "/lib/ld-linux-aarch64.so.1" : "/lib64/ld-linux-x86-64.so.2";
 
-const SPEC: ContainerSpec = {
-  id: TRIAL_ID,
-  image: TRIAL_ID,
-  args: ["/program", "--version"],
-  env: [],
-  milliCpus: 1_000,
-  memoryBytes: 64 << 20,
-  pidsLimit: 64,
-  tty: false,
-  stdin: false,
-  hostname: "trial",
-  runtime: { name: DEFAULT_RUNTIME, options: {} },
-  labels: {},
-};
+const SPEC = probeSpec({ id: TRIAL_ID, image: TRIAL_ID, args: ["/program", "--version"], hostname: "trial" });
 
 /**
  * Runs a test container through the same steps as a workload, with containerd, a writable layer and a

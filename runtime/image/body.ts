@@ -1,5 +1,6 @@
 import { brotliDecompressSync, gunzipSync, inflateSync, zstdDecompressSync } from "node:zlib";
 import { RuntimeError } from "../lib/errors.ts";
+import { concatBytes } from "../lib/streams.ts";
 
 /** Reads a response body as text. Throws `invalid` once it exceeds the limit. */
 export async function boundedText(response: Response, maxBytes: number): Promise<string> {
@@ -20,13 +21,7 @@ export async function boundedBytes(response: Response, maxBytes: number, what: s
     }
     chunks.push(chunk);
   }
-  const bytes = new Uint8Array(length);
-  let offset = 0;
-  for (const chunk of chunks) {
-    bytes.set(chunk, offset);
-    offset += chunk.length;
-  }
-  return bytes;
+  return concatBytes(chunks);
 }
 
 const DECODERS: Readonly<

@@ -179,6 +179,12 @@ async function transferredBytes({ pid }: Deno.ChildProcess): Promise<{ read: num
   return { read: Number(read), written: Number(written) };
 }
 
+/** Returns the standard output of a program. If the program has failed, throws `failed` with `prefix` and the reason. */
+export function stdoutOf({ code, stdout, stderr }: CommandResult, prefix: string): string {
+  if (code === 0) return stdout;
+  throw new RuntimeError("failed", `${prefix}: ${stderr.trim() || `exit code ${code}`}`);
+}
+
 /**
  * Sends SIGKILL to a child process. Does nothing if the process has already exited, so that an abort listener
  * can safely call this.

@@ -1,4 +1,4 @@
-import { type CommandRequest, eachRecord, type RunCommand } from "../lib/command.ts";
+import { type CommandRequest, eachRecord, type RunCommand, stdoutOf } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
@@ -139,17 +139,13 @@ export class Forwarding {
 
   async #iptables(request: Omit<CommandRequest, "timeoutMs">): Promise<string> {
     const args = ["-w", LOCK_WAIT_S, ...request.args];
-    const { code, stdout, stderr } = await this.#run({
+    const result = await this.#run({
       ...request,
       args,
       timeoutMs: TIMEOUT_MS,
       maxOutputBytes: MAX_LISTING_BYTES,
     });
-    if (code === 0) return stdout;
-    throw new RuntimeError(
-      "failed",
-      `Cannot let containers through ${this.#program}: ${stderr.trim() || `exit code ${code}`}`,
-    );
+    return stdoutOf(result, `Cannot let containers through ${this.#program}`);
   }
 }
 

@@ -5,7 +5,7 @@
  */
 
 import { isIPv6 } from "node:net";
-import { type RunCommand, runCommand } from "../../lib/command.ts";
+import { type RunCommand, runCommand, stdoutOf } from "../../lib/command.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import type { FloatingAddress, RouterAnswer } from "./contract.ts";
 import { type Link, NeighborSocket } from "./neighbor_socket.ts";
@@ -144,8 +144,6 @@ export class LanAddress implements FloatingAddress {
   }
 
   async #ip(...args: string[]): Promise<string> {
-    const { code, stdout, stderr } = await this.#run({ program: "ip", args, timeoutMs: TIMEOUT_MS });
-    if (code === 0) return stdout;
-    throw new RuntimeError("failed", `ip: ${stderr.trim() || `exit code ${code}`}`);
+    return stdoutOf(await this.#run({ program: "ip", args, timeoutMs: TIMEOUT_MS }), "ip");
   }
 }

@@ -10,7 +10,7 @@
  * - docker_comparison.ts predicts what changes when a container migrates from Docker.
  */
 
-import { type RunCommand, runCommand } from "../../lib/command.ts";
+import { type RunCommand, runCommand, stdoutOf } from "../../lib/command.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { readIfExists } from "../../lib/files.ts";
 import { type Log, silentLog } from "../../lib/log.ts";
@@ -116,9 +116,7 @@ async function iptablesChains(
 async function output(run: RunCommand, program: string, ...args: string[]): Promise<string> {
   try {
     const request = { program, args, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
-    const { code, stdout, stderr } = await run(request);
-    if (code === 0) return stdout;
-    throw new RuntimeError("failed", `Cannot read the firewall: ${stderr.trim() || `exit code ${code}`}`);
+    return stdoutOf(await run(request), "Cannot read the firewall");
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "precondition") return "";
     throw error;

@@ -1,5 +1,4 @@
-import type { RunCommand } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { type RunCommand, stdoutOf } from "../../lib/command.ts";
 import { ignoreMissing, readIfExists, writeAtomically } from "../../lib/files.ts";
 import { bootId } from "../../mirror/daemon.ts";
 import { INTERFACE_PREFIX } from "../interface_names.ts";
@@ -118,12 +117,7 @@ export class Ipv6Routing {
    */
   async #shell(script: string, ...args: string[]): Promise<string[]> {
     const request = { program: "sh", args: ["-c", script, "sh", ...args], timeoutMs: TIMEOUT_MS };
-    const { code, stdout, stderr } = await this.#run(request);
-    if (code === 0) return stdout.split("\n");
-    throw new RuntimeError(
-      "failed",
-      `Cannot set up IPv6 forwarding: ${stderr.trim() || `exit code ${code}`}`,
-    );
+    return stdoutOf(await this.#run(request), "Cannot set up IPv6 forwarding").split("\n");
   }
 }
 

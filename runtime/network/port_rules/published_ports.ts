@@ -1,6 +1,6 @@
 import { Mutex } from "async-mutex";
-import type { RunCommand } from "../../lib/command.ts";
-import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { type RunCommand, stdoutOf } from "../../lib/command.ts";
+import { reasonOf } from "../../lib/errors.ts";
 import { ipv4Number } from "../../lib/ipv4.ts";
 import { type ListeningSocket, parseSocket } from "../probe/listening_sockets.ts";
 import type { Log } from "../../lib/log.ts";
@@ -410,12 +410,7 @@ export class PortForwarding {
 
   async #run(program: string, args: string[], stdin?: string): Promise<string> {
     const request = { program, args, stdin, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
-    const { code, stdout, stderr } = await this.options.run(request);
-    if (code === 0) return stdout;
-    throw new RuntimeError(
-      "failed",
-      `Cannot publish ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
-    );
+    return stdoutOf(await this.options.run(request), `Cannot publish ports: ${program}`);
   }
 }
 

@@ -1,7 +1,6 @@
 /** Reads which ports of this machine are open, and who has connected to them. Only IPv4 is considered. */
 
-import { type RunCommand, runCommand } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { type RunCommand, runCommand, stdoutOf } from "../../lib/command.ts";
 import { isLoopback } from "../../lib/hosts.ts";
 import { PROXY_USER } from "../../lib/processes.ts";
 import { conntrack } from "../forwarding.ts";
@@ -86,15 +85,11 @@ export async function readMachinePorts(
 }
 
 async function output(run: RunCommand, program: string, ...args: string[]): Promise<string> {
-  const { code, stdout, stderr } = await run({
+  const result = await run({
     program,
     args,
     timeoutMs: TIMEOUT_MS,
     maxOutputBytes: MAX_LISTING_BYTES,
   });
-  if (code === 0) return stdout;
-  throw new RuntimeError(
-    "failed",
-    `Cannot read this machine's ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
-  );
+  return stdoutOf(result, `Cannot read this machine's ports: ${program}`);
 }
