@@ -7,6 +7,7 @@ import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { TAR_METADATA_OPTIONS } from "../lib/tar_options.ts";
+import { directorySizes } from "./directory_sizes.ts";
 import { FileHelper } from "./file_helper.ts";
 import { OPENED_DIRECTORY } from "./sandbox.ts";
 
@@ -23,18 +24,25 @@ const SPARSE_RATIO = 1.1;
  * except in a disk image.
  */
 export async function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
-  return (await volumeSizes([path], signal)).get(path)!;
+  return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
 }
 
-/** Returns {@linkcode volumeSize} for each of several directories that share no files. One process measures them all. */
+/** Returns {@linkcode volumeSize} for each of several directories. Usually one process measures them all. */
 export async function volumeSizes(
   paths: readonly string[],
   signal?: AbortSignal,
 ): Promise<Map<string, number>> {
-  const images = await Promise.all(paths.map(imageUsage));
-  const plain = paths.filter((_, index) => images[index] === undefined);
-  const { byPath } = await du(plain, { unit: "--block-size=1", signal });
-  return new Map(paths.map((path, index) => [path, images[index]?.bytes ?? byPath.get(path) ?? 0]));
+  const sizes = new Map<string, number>();
+  const plain: string[] = [];
+  await allDone(paths.map(async (path) => {
+    const info = await Deno.stat(path).catch(ignoreMissing);
+    const image = info && isOnLoopDevice(info) ? await imageUsage(path) : undefined;
+    if (info === undefined || image !== undefined) sizes.set(path, image?.bytes ?? 0);
+    else plain.push(path);
+  }));
+  const measured = await directorySizes(plain, signal);
+  for (const path of plain) sizes.set(path, measured.get(path) ?? await volumeSize(path, signal));
+  return sizes;
 }
 
 /** Reports whether a directory's files are much longer than their disk usage `sizeBytes`, as sparse files are. Visits each file. */
@@ -42,7 +50,7 @@ export async function hasLargeHoles(
   path: string,
   { sizeBytes, signal }: { sizeBytes: number; signal?: AbortSignal },
 ): Promise<boolean> {
-  return (await du([path], { unit: "--bytes", signal })).total > SPARSE_RATIO * sizeBytes;
+  return await du([path], { unit: "--bytes", signal }) > SPARSE_RATIO * sizeBytes;
 }
 
 /**
@@ -52,11 +60,15 @@ export async function hasLargeHoles(
  */
 export async function imageUsage(path: string): Promise<DiskAmount | undefined> {
   const inner = await Deno.stat(path).catch(ignoreMissing);
-  if (!inner || (inner.dev >>> 8 & 0xfff) !== LOOP_MAJOR) return undefined;
+  if (!inner || !isOnLoopDevice(inner)) return undefined;
   const outer = await Deno.stat(dirname(path)).catch(ignoreMissing);
   if (inner.dev === outer?.dev) return undefined;
   const { blocks, bfree, bsize, files, ffree } = await statfs(path);
   return { bytes: (blocks - bfree) * bsize, inodes: files - ffree };
+}
+
+function isOnLoopDevice({ dev }: Deno.FileInfo): boolean {
+  return (dev >>> 8 & 0xfff) === LOOP_MAJOR;
 }
 
 /**
@@ -68,15 +80,15 @@ export async function treeUsage(paths: readonly string[], signal?: AbortSignal):
     du(paths, { unit: "--block-size=1", signal }),
     du(paths, { unit: "--inodes", signal }),
   ]);
-  return { bytes: bytes.total, inodes: inodes.total };
+  return { bytes, inodes };
 }
 
-/** Runs `du`. `byPath` lacks the paths that do not exist. */
+/** Returns the total that `du` prints. */
 async function du(
   paths: readonly string[],
   options: { unit: string; signal?: AbortSignal },
-): Promise<{ total: number; byPath: Map<string, number> }> {
-  if (paths.length === 0) return { total: 0, byPath: new Map() };
+): Promise<number> {
+  if (paths.length === 0) return 0;
   // Discard stderr. `du` reports each file that disappears during the scan, which can exceed the output limit
   // of `runCommand`, and still prints the sum.
   const script = 'exec du --summarize --total --one-file-system --null --files0-from=- "$0" 2>/dev/null';
@@ -87,10 +99,8 @@ async function du(
     timeoutMs: Infinity,
     signal: options.signal,
   });
-  const records = stdout.matchAll(/([0-9]+)\t([^\0]*)\0/g);
-  const sizes = Array.from(records, ([, size, path]) => [path, Number(size)] as const);
-  const last = sizes.pop();
-  if (last?.[0] === "total") return { total: last[1], byPath: new Map(sizes) };
+  const total = /(?:^|\0)([0-9]+)\ttotal\0$/.exec(stdout)?.[1];
+  if (total !== undefined) return Number(total);
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exited with code ${code}`);
 }
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { treeUsage, volumeSizes } from "./file_tools.ts";
+import { directorySizes } from "./directory_sizes.ts";
+import { treeUsage, volumeSize, volumeSizes } from "./file_tools.ts";
 
 const MIB = 1 << 20;
 
@@ -23,4 +24,36 @@ Deno.test("each of several directories gets its own size, and a missing one is e
   });
   assert.deepEqual(await treeUsage([missing]), { bytes: 0, inodes: 0 });
   assert.deepEqual(await treeUsage([]), { bytes: 0, inodes: 0 });
+});
+
+Deno.test("a hard link in another volume does not change a volume's size", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const paths = ["first", "second"].map((name) => `${dir}/${name}`);
+  await Deno.writeFile(`${dir}/file`, randomBytes(MIB));
+  for (const path of paths) {
+    await Deno.mkdir(`${path}/inner`, { recursive: true });
+    await Deno.symlink(dir, `${path}/outside`);
+    for (const name of ["link", "inner/link"]) await Deno.link(`${dir}/file`, `${path}/${name}`);
+  }
+
+  for (const sizes of [await volumeSizes(paths), await directorySizes(paths)]) {
+    for (const path of paths) {
+      assert.equal(Math.floor(sizes.get(path)! / MIB), 1);
+      assert.equal(sizes.get(path), await volumeSize(path));
+    }
+  }
+});
+
+Deno.test("more directories than fit one process keep their sizes, and a vanished one shifts none", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const paths = Array.from({ length: 502 }, (_, index) => `${dir}/${index}`);
+  for (const path of paths) await Deno.mkdir(path);
+  await Deno.writeFile(`${paths[501]}/file`, randomBytes(MIB));
+  const sizes = await directorySizes(paths);
+  assert.deepEqual(paths.filter((path) => !(sizes.get(path)! < MIB)), [paths[501]]);
+
+  await Deno.remove(paths[500]);
+  assert.deepEqual([...(await directorySizes(paths)).keys()], paths.slice(0, 500));
 });
