@@ -43,15 +43,18 @@ function lineOf(result: Result): string {
     both(({ peer }) => peer && Math.round(peer.wallMs)),
     both(ratioOf),
     growth > MAX_GROWTH ? `**${growth.toFixed(1)}**` : growth.toFixed(1),
-    verdict(row.target, ratioOf(measurements[1])),
+    verdict(result),
   ];
   return `| ${cells.join(" | ")} |`;
 }
 
-function verdict(target: number | undefined, ratio: number | undefined): string {
+function verdict({ row: { target, targetSize }, measurements: [usual, large] }: Result): string {
   if (target === undefined) return "";
-  if (ratio === undefined) return `≤ ${target}, not measured`;
-  return `≤ ${target}, **${ratio <= target ? "met" : "missed"}**`;
+  const [ratio, bound] = targetSize === "usual"
+    ? [ratioOf(usual), `≤ ${target} at the usual size`]
+    : [ratioOf(large), `≤ ${target}`];
+  if (ratio === undefined) return `${bound}, not measured`;
+  return `${bound}, **${ratio <= target ? "met" : "missed"}**`;
 }
 
 function ratioOf({ own, peer }: Measurement): number | undefined {

@@ -42,8 +42,10 @@ export interface Row extends Job {
   /** The interface that the row calls; the CLI by default. */
   via?: "JSON" | "socket" | "dashboard";
   beside: Peer;
-  /** Upper bound of the ratio of CPU times, at the large size. */
+  /** Upper bound of the ratio of CPU times. */
   target?: number;
+  /** The size at which the target is judged; the large one by default. */
+  targetSize?: "usual" | "large";
 }
 
 /** What a row is compared with. It takes the scripts that it lacks from the row. */

@@ -8,6 +8,7 @@ const NAMES_PROJECT = 'has "$SET"';
 const NAMES_IMAGE = "has bench/box";
 const PS = { run: "compose ps", check: ALL_SERVICES };
 const BESIDE_PS = control("`ps`", PS);
+const NEAR_PS = { beside: BESIDE_PS, target: 1.3, targetSize: "usual" } as const;
 const FIRST = "$SET-s1-$SET-1";
 const EVENTS = 'socket "/events?since=$(<began)&until=$((EPOCHSECONDS - 1))"';
 
@@ -16,15 +17,14 @@ const besideSocket = (path: string, check?: string): Peer =>
 
 const COMMANDS: Row[] = [
   { name: "ps", ...PS, beside: docker() },
-  { name: "inspect", run: 'cli inspect "s1-$SET"', check: NAMES_IMAGE, beside: BESIDE_PS, target: 1.3 },
+  { name: "inspect", run: 'cli inspect "s1-$SET"', check: NAMES_IMAGE, ...NEAR_PS },
   {
     name: "events",
     run: "cli events --since 1h --until 0s",
     check: ALL_SERVICES,
-    beside: BESIDE_PS,
-    target: 1.3,
+    ...NEAR_PS,
   },
-  { name: "volume-list", run: "cli volume list", check: ALL_VOLUMES, beside: BESIDE_PS, target: 1.3 },
+  { name: "volume-list", run: "cli volume list", check: ALL_VOLUMES, ...NEAR_PS },
   { name: "list", run: "cli list", check: ALL_SERVICES, beside: docker({ run: "cli ps" }) },
   { name: "apps", run: "compose ls", check: NAMES_PROJECT, beside: docker() },
   { name: "stats", run: "cli stats --no-stream", check: ALL_SERVICES, beside: docker() },
