@@ -8,7 +8,7 @@ import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { argument, clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { parseBackupTime } from "../../parse/backup.ts";
+import { parseBackupTime } from "../../parse/backup_time.ts";
 import { parsePlace } from "../../parse/place.ts";
 import { parseName } from "../../parse/values.ts";
 import { addOffsiteCommands } from "./offsite/mod.ts";

@@ -9,7 +9,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { parseTime } from "../../parse/backup.ts";
+import { parseTime } from "../../parse/backup_time.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
 import { addVolumeListing } from "./listing.ts";
 

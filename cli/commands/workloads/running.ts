@@ -6,7 +6,7 @@ import type { Io } from "../../io.ts";
 import { clientCommand, impliedOption, jsonOption, parsed, workloadCommand } from "../../options/mod.ts";
 import { parseInteger, parseTtl } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { parseBackupTime } from "../../parse/backup.ts";
+import { parseBackupTime } from "../../parse/backup_time.ts";
 import { MAX_TAIL } from "./everyday.ts";
 
 /** Adds the commands that work with running workloads, except for `exec`. */

@@ -9,7 +9,8 @@ import { MAX_KEPT_BACKUPS } from "../../../../agent/spec/backup_plan.ts";
 import type { Finish } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { clientCommand, jsonOption, parsed } from "../../../options/mod.ts";
-import { parseIntervalSeconds, parseTime } from "../../../parse/backup.ts";
+import { parseIntervalSeconds } from "../../../parse/backup.ts";
+import { parseTime } from "../../../parse/backup_time.ts";
 import { parseInteger } from "../../../parse/values.ts";
 import { onlyFlag } from "../../../options/settings.ts";
 
