@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
+import { removeAll } from "../../../runtime/lib/files.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
@@ -110,4 +111,43 @@ Deno.test("a volume that misses its deadlines is read and uploaded in the backgr
   });
   const [copy] = await repository.list();
   assert.deepEqual([copy.original, tagOf(copy, "backup")], [latest.volumes[0].snapshot, "1.1"]);
+});
+
+Deno.test("each target gets a readable backup, whichever targets came before", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { signal } = new AbortController();
+  const volume = { id: "1", name: "notes", path: `${dir}/notes/data` };
+  await Deno.mkdir(volume.path, { recursive: true });
+  const first = { url: `${dir}/a`, credentials: {}, sshKey: "", hostKey: "", recoveryKey: newRecoveryKey() };
+  const withSameKey = { ...first, url: `${dir}/b` };
+  const withNewKey = { ...withSameKey, recoveryKey: newRecoveryKey() };
+  const settings = { target: first, everySeconds: 3_600 };
+  const uploader = stack.use(
+    new Uploader(fake<UploaderOptions>({
+      dir,
+      diskReserve: 0,
+      manager: { list: () => [], volumes: () => Promise.resolve([volume]), usersOf: () => [] },
+      volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
+      volumeRecords: { get: () => undefined },
+      offsiteRecords: { required: () => settings, requireConfirmed() {} },
+      contextsOf: () => new Map(),
+      nowMs: Date.now,
+      log: silentLog,
+    })),
+  );
+
+  for (const [index, target] of [first, withSameKey, withNewKey].entries()) {
+    const label = `1.${index + 1}`;
+    await removeAll(target.url);
+    await using repository = await TargetRepository.open(target, { dir, signal });
+    await repository.create();
+    await Deno.writeTextFile(`${volume.path}/label`, label);
+    settings.target = target;
+    const { problems } = await uploader.upload({ label, pendingVolumes: [], acceptsLate: false }, signal);
+    assert.deepEqual(problems, []);
+    const [copy] = await repository.list();
+    await repository.restore(copy.id, `${dir}/${label}`);
+    assert.equal(await Deno.readTextFile(`${dir}/${label}/data/label`), label);
+  }
 });
