@@ -18,8 +18,7 @@ export async function directorySizes(
   signal?: AbortSignal,
 ): Promise<Map<string, number>> {
   const byPath = new Map<string, number>();
-  for (let at = 0; at < paths.length; at += PATHS_AT_ONCE) {
-    const batch = paths.slice(at, at + PATHS_AT_ONCE);
+  for (const batch of batches(paths)) {
     const sums = new Sums();
     const { code } = await runCommand({
       program: "find",
@@ -33,6 +32,27 @@ export async function directorySizes(
     for (const [index, path] of batch.entries()) byPath.set(path, sums.bytes[index]);
   }
   return byPath;
+}
+
+/**
+ * Returns the device numbers of many files, by their absolute paths. Leaves out the files that cannot be read. One
+ * process takes less CPU time than an asynchronous `stat` for each.
+ */
+export async function devicesOf(
+  paths: readonly string[],
+  signal?: AbortSignal,
+): Promise<Map<string, number>> {
+  const byPath = new Map<string, number>();
+  for (const batch of batches(paths)) {
+    const args = ["-H", ...batch, "-maxdepth", "0", "-printf", "%D %p\\0"];
+    const { stdout } = await runCommand({ program: "find", args, timeoutMs: Infinity, signal });
+    for (const [, device, path] of stdout.matchAll(/([0-9]+) ([^\0]*)\0/g)) byPath.set(path, Number(device));
+  }
+  return byPath;
+}
+
+function* batches(paths: readonly string[]): Generator<string[]> {
+  for (let at = 0; at < paths.length; at += PATHS_AT_ONCE) yield paths.slice(at, at + PATHS_AT_ONCE);
 }
 
 /** Adds up lines of {@linkcode FILE_FORMAT}. */

@@ -7,7 +7,7 @@ import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { TAR_METADATA_OPTIONS } from "../lib/tar_options.ts";
-import { directorySizes } from "./directory_sizes.ts";
+import { devicesOf, directorySizes } from "./directory_sizes.ts";
 import { FileHelper } from "./file_helper.ts";
 import { OPENED_DIRECTORY } from "./sandbox.ts";
 
@@ -27,17 +27,18 @@ export async function volumeSize(path: string, signal?: AbortSignal): Promise<nu
   return (await imageUsage(path))?.bytes ?? await du([path], { unit: "--block-size=1", signal });
 }
 
-/** Returns {@linkcode volumeSize} for each of several directories. Usually one process measures them all. */
+/** Returns {@linkcode volumeSize} for each of several directories. Usually two processes measure them all. */
 export async function volumeSizes(
   paths: readonly string[],
   signal?: AbortSignal,
 ): Promise<Map<string, number>> {
   const sizes = new Map<string, number>();
   const plain: string[] = [];
+  const devices = await devicesOf(paths, signal);
   await allDone(paths.map(async (path) => {
-    const info = await Deno.stat(path).catch(ignoreMissing);
-    const image = info && isOnLoopDevice(info) ? await imageUsage(path) : undefined;
-    if (info === undefined || image !== undefined) sizes.set(path, image?.bytes ?? 0);
+    const device = devices.get(path) ?? (await Deno.stat(path).catch(ignoreMissing))?.dev;
+    const image = device !== undefined && isLoopDevice(device) ? await imageUsage(path) : undefined;
+    if (device === undefined || image !== undefined) sizes.set(path, image?.bytes ?? 0);
     else plain.push(path);
   }));
   const measured = await directorySizes(plain, signal);
@@ -60,15 +61,15 @@ export async function hasLargeHoles(
  */
 export async function imageUsage(path: string): Promise<DiskAmount | undefined> {
   const inner = await Deno.stat(path).catch(ignoreMissing);
-  if (!inner || !isOnLoopDevice(inner)) return undefined;
+  if (!inner || !isLoopDevice(inner.dev)) return undefined;
   const outer = await Deno.stat(dirname(path)).catch(ignoreMissing);
   if (inner.dev === outer?.dev) return undefined;
   const { blocks, bfree, bsize, files, ffree } = await statfs(path);
   return { bytes: (blocks - bfree) * bsize, inodes: files - ffree };
 }
 
-function isOnLoopDevice({ dev }: Deno.FileInfo): boolean {
-  return (dev >>> 8 & 0xfff) === LOOP_MAJOR;
+function isLoopDevice(device: number): boolean {
+  return (device >>> 8 & 0xfff) === LOOP_MAJOR;
 }
 
 /**
