@@ -7,10 +7,11 @@ const WRITE = `mkdir "$ID"
   printf 'FROM %s\\nCOPY data /data\\n' "$IMAGE" >"$ID/Dockerfile"
   echo "{name: $ID, services: {new: {image: '${NAME}', build: $ID}}}" >compose.yaml`;
 const BUILD = `builder build --quiet --tag ${NAME} "$ID"`;
-/** Runs the image in a project that cannot build it. */
-const HAS_DATA = `echo "{name: $ID, services: {new: {image: '${NAME}', pull_policy: never}}}" >compose.yaml
-  same "$(compose run --rm -T new md5sum /data | cut -c 1-32)" "$(md5sum "$ID/data" | cut -c 1-32)"
-  rm -r "$ID"`;
+/** Runs the image. It cannot be built again, because its file is removed first. */
+const HAS_DATA = `sum=$(md5sum <"$ID/data")
+  rm "$ID/data"
+  same "$(compose run --rm -T new sh -c 'md5sum </data')" "$sum"`;
+const WITHOUT_BUILD = `sed -i "s/build: $ID/pull_policy: never/" compose.yaml`;
 const SEND = `builder save ${NAME} | cli load`;
 
 /** An image on its way from the engine that builds it to the node or engine that runs it. */
@@ -29,7 +30,7 @@ export const BUILDS: Subject = {
     },
     {
       name: "image-push",
-      prepare: `${WRITE}; ${BUILD}`,
+      prepare: `${WRITE}; ${BUILD}; ${WITHOUT_BUILD}`,
       run: `DOCKER_HOST=$BUILDER cli image push ${NAME}`,
       check: HAS_DATA,
       beside: docker({ run: SEND }),
