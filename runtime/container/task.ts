@@ -210,13 +210,11 @@ async function mountsBelow(path: string): Promise<string[]> {
  * containers together would get no more CPU time than a single busy system service. Does nothing if the kernel does not support CPU
  * weights.
  */
-function setCpuWeight(
-  namespace: string,
-  { root = CGROUP_ROOT, cpus = navigator.hardwareConcurrency } = {},
-): void {
+function setCpuWeight(namespace: string): void {
+  const cpus = navigator.hardwareConcurrency;
   const files = [
-    [`${root}/cpu/${namespace}/cpu.shares`, cpus * SHARES_PER_CPU],
-    [`${root}/${namespace}/cpu.weight`, Math.min(cpus * WEIGHT_PER_CPU, MAX_WEIGHT)],
+    [`${CGROUP_ROOT}/cpu/${namespace}/cpu.shares`, cpus * SHARES_PER_CPU],
+    [`${CGROUP_ROOT}/${namespace}/cpu.weight`, Math.min(cpus * WEIGHT_PER_CPU, MAX_WEIGHT)],
   ] as const;
   for (const [file, weight] of files) {
     try {

@@ -160,14 +160,9 @@ async function listSmallTree(
  * Allocates disk space for the first `bytes` of a file without changing its data; creates the file if necessary. Returns false if the
  * file system cannot do that. Throws `failed` for other errors, such as a full disk.
  */
-export async function allocateFile(path: string, bytes: number, signal?: AbortSignal): Promise<boolean> {
+export async function allocateFile(path: string, bytes: number): Promise<boolean> {
   const args = ["--length", String(bytes), "--", path];
-  const { code, stderr } = await runCommand({
-    program: "fallocate",
-    args,
-    timeoutMs: ALLOCATE_TIMEOUT_MS,
-    signal,
-  });
+  const { code, stderr } = await runCommand({ program: "fallocate", args, timeoutMs: ALLOCATE_TIMEOUT_MS });
   if (code === 0) return true;
   if (/not supported|unsupported/i.test(stderr)) return false;
   throw new RuntimeError("failed", `Cannot allocate "${path}": ${stderr.trim()}`);
