@@ -102,7 +102,7 @@ Deno.test("the proxy has the agent's flags of Deno, except for its tuning of V8"
   assert.deepEqual(
     DENO_FLAGS,
     flags.replaceAll(/,--(invocation-count|max-semi-space|heap-growing|memory-reducer)-[\w-]+=\d+/g, "")
-      .replace(",--expose-gc", "")
+      .replace(",--expose-gc,--no-concurrent-array-buffer-sweeping", "")
       .match(/^--.*/gm),
   );
 });

@@ -12,7 +12,7 @@ export const ERRORS_FILE = "errors";
 const SCRIPTS = { "proxy.js": "./main.ts", "proxy_worker.js": "../workers/worker.ts" };
 /**
  * Deno flags of the proxy process. They equal the flags in tools/deno-flags, except for the heap limits and
- * the delays of V8's optimizers, because the proxy's code is performance-critical. It needs no `--expose-gc`.
+ * the delays of V8's optimizers, because the proxy's code is performance-critical. It needs no flags for bulk data.
  */
 export const DENO_FLAGS = [
   ...["--allow-all", "--no-config", "--no-lock", "--no-remote", "--no-npm"],
