@@ -20,6 +20,7 @@ import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
 import { CLIENT } from "../rpc/principal.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
+import { takeBulkData, withBulkData } from "./bulk_responses.ts";
 import { MAX_MESSAGE_BYTES } from "./call_limits.ts";
 import {
   type AccessRefusal,
@@ -111,6 +112,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
     jsonOptions: { ignoreUnknownFields: false },
     shutdownSignal: options.shutdown,
     interceptors: [
+      takeBulkData(),
       recordClientCalls(table, audit),
       countCalls(count),
       stopAtLostAccess(),
@@ -218,7 +220,7 @@ async function answer(
   const answerPlainly = isRollout(handler.method) ? answerRollout : answerInLines;
   const answered = isPlain
     ? await answerPlainly(handler, asked)
-    : withReencodedGrpcMessage(await handler(asked));
+    : withReencodedGrpcMessage(await withBulkData(handler)(asked));
   const wait = "stream" in response ? () => options.capacity.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);
   // Closes the body's source together with the response. Otherwise, the source could stay open because of a pending write that

@@ -11,13 +11,13 @@ import { codeFromHttpStatus, findTrailerError } from "@connectrpc/connect/protoc
 import { readUint32 } from "../../agent/proxy/http2/frames.ts";
 import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
 import { envelopePrefix, PREFIX_BYTES } from "../../agent/rpc/envelope_prefix.ts";
+import { messageParts } from "../../agent/rpc/message_parts.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { bareHost } from "../../runtime/lib/hosts.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Io } from "../io.ts";
 import { Http2Exchange } from "./http2_exchange.ts";
-import { messageParts } from "./message_parts.ts";
 import type { ServerAddress } from "../port_owners.ts";
 
 /** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
