@@ -5,6 +5,7 @@ import net from "node:net";
 import type { Duplex } from "node:stream";
 import http2 from "../../runtime/deno/http2.ts";
 import { keepAccepting } from "../../runtime/deno/keep_accepting.ts";
+import { readInLargeChunks } from "../../runtime/deno/large_reads.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort, TlsFiles } from "../config.ts";
@@ -162,6 +163,7 @@ function clearServer(options: ApiListenerOptions, answer: Answer) {
   const h2 = http2.createServer({ settings: http2Settings, maxSessionMemory: SESSION_MEBIBYTES }, answer);
   if (options.upgrades !== undefined) h1.on("upgrade", ({ socket }) => clearTimeout(deadlines.get(socket)));
   h1.on("clientError", (_error, socket) => socket.destroy());
+  h2.on("connection", readInLargeChunks);
   h2.on("sessionError", (_error: Error, session: http2.ServerHttp2Session) => session.destroy());
   h2.on("session", (session) => session.setLocalWindowSize(WINDOW_BYTES));
   h2.on("session", (session) => endWhenIdle(session, { headTimeoutMs, idleTimeoutMs }));
