@@ -1,5 +1,7 @@
 import { fileURLToPath } from "node:url";
+import { TAR_RECORD_SIZE } from "../../../../runtime/lib/chunks.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
+import { V8_FLAGS } from "../../../e2e/support/deno_args.ts";
 import { docker, type Subject } from "../row.ts";
 
 /** Reads its input, and prints the number of MiB. BusyBox's `wc` would cost more than the stream. */
@@ -8,9 +10,11 @@ const SINK_HAS_ALL = 'has "^$N\\+0 records in"';
 const OUTPUT_IS_DATA = 'cmp data "$OUT"';
 const COPY_IS_DATA =
   `same "$(compose exec -T box sh -c 'md5sum </tmp/copy; rm /tmp/copy')" "$(md5sum <data)"`;
+const PACK = `tar -c ${TAR_RECORD_SIZE} --transform=s/data/copy/ data`;
+const UNPACK = `tar -x ${TAR_RECORD_SIZE}`;
 const RELAY_SCRIPT = fileURLToPath(import.meta.resolve("../bare_relay.ts"));
 /** Runs the command that follows. The rows named `bare-…` show what Deno's HTTP/2 costs alone. */
-const RELAY = commandLine`${Deno.execPath()} run -A --no-config --v8-flags=--expose-gc ${RELAY_SCRIPT}`;
+const RELAY = commandLine`${Deno.execPath()} run -A --no-config ${V8_FLAGS} ${RELAY_SCRIPT}`;
 
 /** One large file on its way into and out of a container. */
 export const STREAMS: Subject = {
@@ -67,15 +71,21 @@ export const STREAMS: Subject = {
     },
     {
       name: "bare-exec-output",
-      run: `cat data | ${RELAY} cat`,
+      run: `${RELAY} cat data </dev/null`,
       check: OUTPUT_IS_DATA,
       beside: docker({ run: "compose exec -T box cat /www/data" }),
     },
     {
-      name: "bare-cp",
-      run: `tar -c --transform=s/data/copy/ data | ${RELAY} tar -x`,
+      name: "bare-cp-in",
+      run: `${PACK} | ${RELAY} ${UNPACK}`,
       check: "cmp data copy; rm copy",
       beside: docker({ run: "compose cp data box:/tmp/copy", check: COPY_IS_DATA }),
+    },
+    {
+      name: "bare-cp-out",
+      run: `${RELAY} ${PACK} </dev/null | ${UNPACK}`,
+      check: "cmp data copy; rm copy",
+      beside: docker({ run: "compose cp box:/www/data copy" }),
     },
     {
       name: "port-forward",
