@@ -393,11 +393,8 @@ Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () 
 Deno.test('code takes the parts of an error from its fields, and does not search for "Cannot"', () => {
   const search = /\/\^(\(|\.\*)?Cannot |\.(startsWith|includes|indexOf|replace|split)\(["'`]Cannot /;
   const found = code.filter(({ text }) => search.test(withoutComments(text)));
-  // These read texts that have no fields: stored notes, and messages that an agent has sent whole.
-  assert.deepEqual(found.map(({ path }) => path).sort(), [
-    "agent/cluster/state/scoped_events.ts",
-    "runtime/lib/errors.ts",
-  ]);
+  // `namesAction` reads the messages that have no parts, which are all that an agent of 0.5.0 sends.
+  assert.deepEqual(found.map(({ path }) => path), ["runtime/lib/errors.ts"]);
 });
 
 Deno.test("commands read the files of a project only through openPath", () => {

@@ -2,7 +2,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AppWatcher } from "../apps/rollout/app_watcher.ts";
 import type { Beacon } from "../trust/beacon/mod.ts";
-import type { ClusterEvents } from "../cluster/state/cluster_events.ts";
+import { type ClusterEvents, joinNote } from "../cluster/state/cluster_events.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ClusterEffect, MachineProbe, ProxyProbe, RequestPlan } from "../cluster/core/contract.ts";
@@ -135,11 +135,11 @@ export class ClusterEffects {
         return events.emitChange(view.nodeName(effect.nodeId), effect);
       case "refused":
         return this.#options.beacon.refused(effect);
-      case "note":
-        log.info("cluster", { node: view.nodeName(effect.nodeId), note: effect.text });
-        return events.emit(view.nodeName(effect.nodeId), { case: "note", value: effect.text }, {
-          isShared: effect.isShared,
-        });
+      case "note": {
+        const { nodeId, text, privateReason, isShared } = effect;
+        log.info("cluster", { node: view.nodeName(nodeId), note: joinNote(text, privateReason) });
+        return events.emit(view.nodeName(nodeId), { case: "note", value: text }, { privateReason, isShared });
+      }
     }
   };
 
@@ -245,10 +245,7 @@ export class ClusterEffects {
       log.info("rescheduled", { id, from: view.nodeName(from), to: response.node });
       events.emit(response.node, { case: "note", value: text }, { isShared: true });
     } catch (cause) {
-      error = new Error(
-        `Cannot reschedule workload "${id}" of node "${view.nodeName(from)}": ${reasonOf(cause)}`,
-        { cause },
-      );
+      error = new Error(`Cannot reschedule workload "${id}" of node "${view.nodeName(from)}"`, { cause });
     } finally {
       await turn?.release();
       await lock.release(placedOn);

@@ -10,7 +10,7 @@ import {
 } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
-import { ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
+import { AGENT_ERROR_HEADER, ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
 import { scopeOf } from "./principal.ts";
 import { ErrorPartsSchema } from "../../proto/gen/hypercore/v1/error_pb.ts";
 
@@ -51,7 +51,8 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
     const details = action === undefined || message.length > MAX_DETAILED_LENGTH
       ? []
       : [{ desc: ErrorPartsSchema, value: { action, reason, field, value } }];
-    return new ConnectError(message, CODES[error.code], tag && { [ERROR_TAG_HEADER]: tag }, details);
+    const headers = { [AGENT_ERROR_HEADER]: "1", ...tag && { [ERROR_TAG_HEADER]: tag } };
+    return new ConnectError(message, CODES[error.code], headers, details);
   }
   // Match by name, because Node's streams throw an AbortError that is not a DOMException.
   if (error instanceof Error && error.name === "AbortError") {

@@ -133,9 +133,9 @@ export function openScheduling(
     log,
     takeovers,
   }));
-  const note = (text: string) => {
-    log.info("moves", { note: text });
-    cluster.events.emit(config.nodeName, { case: "note", value: text }, { isShared: true });
+  const note = (text: string, privateReason?: string) => {
+    log.info("moves", { note: text, reason: privateReason });
+    cluster.events.emit(config.nodeName, { case: "note", value: text }, { privateReason, isShared: true });
   };
   const failback = stack.add(openFailback({
     nodeId: identity.nodeId,

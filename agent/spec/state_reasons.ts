@@ -12,6 +12,8 @@ export const STATE_REASONS = {
   "node-shutting-down": "its node is shutting down",
   /** A request has arrived for a sleeping workload, and its node could not start it. */
   "cannot-wake": "it cannot wake",
+  /** The workload is not restarted, because its last start has failed. The text is that error. */
+  "cannot-start": "",
   /** The process of a stopping replica has exited, and only its container is left to remove. */
   "removing-container": "its container is being removed",
   /** A mirrored volume is mounted only after a comparison or resync, whose progress follows in the text. */

@@ -370,7 +370,9 @@ export class NodeDevices {
     );
     if (refused.length > 0) {
       const reason = notAllowed(...refused.map((source) => entryFor(application, deviceEntry(source))));
-      throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`);
+      throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`, {
+        tag: "host-access",
+      });
     }
     await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);
     await deviceMounts(devices.filter(({ source }) => !isCdiName(source)), {

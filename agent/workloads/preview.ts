@@ -5,7 +5,8 @@ import {
   type PreviewResponse,
   PreviewResponseSchema,
 } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { tagOf } from "../../runtime/lib/error_tags.ts";
+import { asError, reasonOf } from "../../runtime/lib/errors.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { parsePorts, parsePublished } from "../spec/ports.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -48,9 +49,11 @@ export async function preview(
   const sharers = comparesMounts ? await servicesOnSameData(context, requests) : [];
   const verdicts = [];
   for (const [at, request] of requests.entries()) {
-    const refusal = await checks[at].then(admit).then(() => "", reasonOf);
+    const error = await checks[at].then(admit).catch(asError);
+    const refusal = error?.message ?? "";
     verdicts.push({
       refusal,
+      lacksHostAccess: tagOf(error) === "host-access",
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
       servicesOnSameData: sharers.at(at),
       // Look only into the mounts of an admitted request, so that a client learns nothing about other paths.

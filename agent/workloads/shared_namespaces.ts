@@ -73,6 +73,7 @@ export async function checkSharing(
     throw new RuntimeError(
       "precondition",
       `Cannot use "${refused.join(" ")}": ${notAllowed(...entries)}`,
+      { tag: "host-access" },
     );
   }
   const owner = context.workloads.get(joinedWorkload(request) ?? "");

@@ -2,7 +2,7 @@ import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
-import { exitText, STATE_REASONS } from "../spec/state_reasons.ts";
+import { exitText, type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
 import { pendingDependency } from "./boot_order.ts";
 import { OOM_REASONS } from "../spec/resources.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -190,11 +190,11 @@ export class Supervisor {
   }
 
   /** Marks a workload as permanently ended and releases its resources. */
-  async #finish(workload: Workload, outcome: Outcome, reason: string): Promise<void> {
+  async #finish(workload: Workload, outcome: Outcome, reason: string, code?: ReasonCode): Promise<void> {
     const { id, record } = workload;
     workload.record = { ...record, outcome };
     this.#context.ledger.retire(id);
-    workload.enter(outcome, reason);
+    workload.enter(outcome, reason, code);
     this.#context.options.log.info("workload exited and is not restarted", { id, outcome, reason });
     this.#context.emit(outcome, id, reason);
     await this.#context.syncRoutes();
@@ -443,7 +443,7 @@ export class Supervisor {
       workload.record = { ...workload.record, failures: plan.failures };
       const outcome = outcomeOf(workload.spec.restart, { failures: plan.failures });
       if (outcome !== undefined && !workload.record.isHeld) {
-        return await this.#finish(workload, outcome, reasonOf(error));
+        return await this.#finish(workload, outcome, reasonOf(error), "cannot-start");
       }
     }
     workload.enter("backing-off", reasonOf(error));

@@ -2,6 +2,9 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { toConnectError } from "../../agent/rpc/errors.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
 import { type FakeApi, serveFakeApi } from "../testing/fake_api.ts";
 import { against } from "../testing/against.ts";
 import { runCli } from "../testing/run_cli.ts";
@@ -129,4 +132,13 @@ Deno.test("an agent that ends during a session gives one error line", async () =
   await end();
   assert.equal(code, 125);
   assert.match(err, /^hypercore: Cannot run "sh" in "web": the connection to \S+ broke: [^\n]*\n$/);
+});
+
+Deno.test("an error of the agent about another server is not taken for a failure to reach the agent", async () => {
+  const error = new RuntimeError("unavailable", "the registry says: connection refused");
+  const { err } = await against(
+    { cluster: { list: () => Promise.reject(toConnectError(error, silentLog)) } },
+    ["list"],
+  );
+  assert.equal(err, "hypercore: Cannot list workloads: the registry says: connection refused\n");
 });

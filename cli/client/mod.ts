@@ -35,7 +35,7 @@ import { parseHostPort } from "../parse/host_port.ts";
 import { parseSshDestination, type SshDestination } from "../parse/ssh_destination.ts";
 import { printable } from "../output/mod.ts";
 import { namesAction } from "../../runtime/lib/errors.ts";
-import { tagOf } from "../../runtime/lib/error_tags.ts";
+import { AGENT_ERROR_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
 
 /** Name of the API token file in the agent's data directory. */
 export const TOKEN_FILE = "token";
@@ -257,9 +257,10 @@ function isConnectionError({ cause, code }: ConnectError): boolean {
 
 function callReason(error: ConnectError, api: Api): string {
   const text = printable(error.rawMessage, MAX_MESSAGE);
-  // A message that begins with "Cannot" was written by the agent, so show it as it is. "Connection refused"
-  // in such a message is not about the agent, but about another server such as a registry.
-  if (namesAction(text) && error.code !== Code.Unauthenticated) return text;
+  // Show the agent's own message as it is: "connection refused" in it is about another server, such as a
+  // registry. An agent of 0.5.0 does not send the header.
+  const isOfAgent = error.metadata.has(AGENT_ERROR_HEADER) || namesAction(text);
+  if (isOfAgent && error.code !== Code.Unauthenticated) return text;
   // The agent has ended a running call, because the token is no longer valid. Its message already explains
   // that.
   if (tagOf(error) === "access-lost") return text;

@@ -106,10 +106,16 @@ function headline(problems: readonly Cause[]): string {
   if (current.length === 0) {
     return "Nothing has failed, but the cluster is not prepared for the loss of a node.";
   }
-  // Build the headline from the first current problem. Use only the first clause of its text, which states
-  // the problem. The rest of the text is an explanation.
-  const [like] = current.map(({ findings }) => findings);
-  const claims = like.map((each) => ({ ...each, text: each.text.split(/: |; | \(/)[0], summary: undefined }));
+  // The line begins with the worst status. If only a forecast has that status, name no current problem after it.
+  const [{ status, findings }] = current;
+  if (status !== "critical" && problems.some((each) => each.status === "critical")) {
+    return `The cluster is not prepared for the loss of a node (and ${
+      countOf(current.length, "lesser problem")
+    } below).`;
+  }
+  const claims = findings.map((each) =>
+    each.claim ? { ...each, text: each.claim, summary: undefined } : each
+  );
   const claim = sentence(statementOf(claims).text);
   if (claim.length > MAX_HEADLINE_LENGTH) return `${countOf(current.length, "problem")} found.`;
   return current.length === 1

@@ -46,3 +46,27 @@ Deno.test("many dead nodes are one line, and an effect without its cause stands 
     '  Fix: Run "node lost NAME".',
   ]);
 });
+
+Deno.test("the first line does not give a warning the status of a forecast", () => {
+  const warning = { status: "warning", topic: "application", subject: "plain", text: "it runs a toy image" };
+  const forecast = { topic: "application", subject: "shop", text: "it would lose data", isForecast: true };
+  assert.deepEqual(linesOf([warning, forecast]), [
+    "CRITICAL: The cluster is not prepared for the loss of a node (and 1 lesser problem below).",
+    "Warning: Application plain runs a toy image.",
+    "Forecast (critical): Application shop would lose data.",
+  ]);
+  assert.equal(
+    linesOf([warning, { ...forecast, status: "warning" }])[0],
+    "WARNING: Application plain runs a toy image.",
+  );
+  assert.equal(
+    linesOf([warning, forecast, short("a")])[0],
+    "CRITICAL: Volume a has 1 copy (and 1 more problem below).",
+  );
+});
+
+Deno.test("the first line has a finding's claim, or its whole text if the agent sends none", () => {
+  const full = { topic: "disk", subject: "n1", text: "it is full: 2 % is free" };
+  assert.equal(linesOf([{ ...full, claim: "it is full" }])[0], "CRITICAL: Node n1 is full.");
+  assert.equal(linesOf([full])[0], "CRITICAL: Node n1 is full: 2 % is free.");
+});

@@ -47,6 +47,8 @@ export interface WorkloadJson {
   /** Why the workload last exited, if the exit code does not show it: for example "out of memory" or "unhealthy". */
   exitReason?: string;
   reason: string;
+  /** Machine-readable form of `reason`, such as "exited"; absent for most reasons. */
+  reasonCode?: string;
   /** Result of the health checks: starting, healthy or unhealthy; absent without a check. */
   health?: string;
   /** Reason why the workload is unhealthy. */
@@ -123,6 +125,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     exitCode: state.exitCode,
     exitReason: state.exitReason || undefined,
     reason: state.reason,
+    reasonCode: state.reasonCode || undefined,
     health: state.health || undefined,
     healthReason: state.healthReason || undefined,
     backupAt: timestamp(state.backupAtMs),

@@ -10,6 +10,9 @@ import { ConnectError } from "@connectrpc/connect";
 /** Name of the response header or trailer that carries the error tag of a failed call. */
 export const ERROR_TAG_HEADER = "hypercore-error-tag";
 
+/** Name of the header that marks an error as the agent's answer, as opposed to a failure of the connection. */
+export const AGENT_ERROR_HEADER = "hypercore-agent-error";
+
 const TAGS = [
   /** An image exists only for other CPU architectures. */
   "other-platform",
@@ -36,6 +39,8 @@ const TAGS = [
   "offsite-target",
   /** No node, or the policy, accepts a workload. The action names the workload, and the reason says why. */
   "unplaced",
+  /** A node lacks, or does not allow, a path, device or privilege that a workload needs. */
+  "host-access",
   /** A running call has ended because its token or login is no longer valid. */
   "access-lost",
   /** Another pull is writing the same blob. */

@@ -62,7 +62,11 @@ export async function cdiChanges(names: readonly string[], dirs = CDI_DIRS): Pro
       each.kind === kind && each.devices?.some((one) => one.name === device)
     );
     if (spec === undefined) {
-      throw new RuntimeError("precondition", `Cannot use device "${name}": this node has no such CDI device`);
+      throw new RuntimeError(
+        "precondition",
+        `Cannot use device "${name}": this node has no such CDI device`,
+        { tag: "host-access" },
+      );
     }
     // The edits at the top level of a CDI specification are applied only once, even if several of its devices
     // are requested.

@@ -164,5 +164,7 @@ async function statDevice(path: string): Promise<Deno.FileInfo> {
 }
 
 function refusal(path: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot use device "${path.slice(0, 256)}": ${reason}`);
+  return new RuntimeError("precondition", `Cannot use device "${path.slice(0, 256)}": ${reason}`, {
+    tag: "host-access",
+  });
 }

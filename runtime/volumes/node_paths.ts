@@ -204,7 +204,10 @@ export function setuidRefusal(paths: readonly string[], blocker: FilterBlocker):
 
 /** Returns the error for a source that cannot be mounted. */
 export function mountRefusal(source: string, reason: string, cause?: unknown): RuntimeError {
-  return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, { cause });
+  return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, {
+    cause,
+    tag: "host-access",
+  });
 }
 
 /**

@@ -308,8 +308,8 @@ export class Preflight {
     );
     const services = active.map(({ service }) => service!);
     return needy.flatMap(({ service }, at) => {
-      const refusals = answers.map((answer) => answer?.verdicts[at].refusal ?? "");
-      return failoverWarning(service!, { application, services, refusals }) ?? [];
+      const verdicts = answers.map((answer) => answer?.verdicts[at]);
+      return failoverWarning(service!, { application, services, verdicts }) ?? [];
     });
   }
 

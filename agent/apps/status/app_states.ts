@@ -150,6 +150,7 @@ export class AppStates {
     const primaries = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
     const nodes = [...new Set(replicaIds.flatMap((id) => instances.get(id)?.nodeName ?? []))].join(" and ");
     const directories = nodes === "" ? [] : pinnedDirectories(template).map((path) => [path, nodes]);
+    const copyStates = primaries.flatMap((volume) => this.#copiesOf(volume, reach));
     return create(ServiceStateSchema, {
       name: service!.name,
       image: template.imageRef,
@@ -164,8 +165,10 @@ export class AppStates {
         ...directories,
       ]),
       copies: Object.fromEntries(
-        primaries.map(({ id, name }) => [name, this.#copiesOf(id, reach)]).filter(([, text]) => text !== ""),
+        Map.groupBy(copyStates, ({ volume }) => volume).entries()
+          .map(([name, copies]) => [name, copies.map(({ node, state }) => `${node} ${state}`).join(", ")]),
       ),
+      copyStates,
       restoredAtMs: Object.fromEntries(
         primaries.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
           each,
@@ -186,13 +189,12 @@ export class AppStates {
       .filter((name) => this.#options.volumeRecords.holders(name).length > 0);
   }
 
-  /** Describes the copies of a mirrored volume. Returns "" if the volume is not mirrored. */
-  #copiesOf(volumeId: string, reach: NodeReach): string {
-    const register = this.#options.volumeRecords.get(volumeId);
-    if (register === undefined || !isMirrored(register)) return "";
+  /** Returns the state of each copy of a volume, or none if the volume is not mirrored. */
+  #copiesOf({ id, name }: { id: string; name: string }, reach: NodeReach) {
+    const register = this.#options.volumeRecords.get(id);
+    if (register === undefined || !isMirrored(register)) return [];
     return copiesOf(register)
-      .map((copy) => `${copy.nodeName} ${mirrorState(copy, { register, reach })}`)
-      .join(", ");
+      .map((copy) => ({ volume: name, node: copy.nodeName, state: mirrorState(copy, { register, reach }) }));
   }
 
   #revisions(name: string): RevisionState[] {

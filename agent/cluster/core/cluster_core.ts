@@ -40,6 +40,7 @@ import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./liveness/witnesses.ts";
 import { type Condition, conditionText, type ProbeResults } from "./liveness/conditions.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 
 /**
  * Minimum interval between two `message-refused` effects, in milliseconds, so that a member cannot flood the
@@ -314,7 +315,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#sync.learnedAll(nodeId, error));
   }
 
-  /** Handles the result of the effect `reschedule`; `error` is set if no node accepted the workload. */
+  /** Handles the result of the effect `reschedule`; `error` is set if no node accepted the workload, and its cause says why. */
   rescheduled(
     nowMs: number,
     result: { id: string; generation: bigint; error?: Error; isContended?: boolean },
@@ -327,6 +328,7 @@ export class ClusterCore {
           kind: "note",
           nodeId: this.#context.selfId,
           text: error.message,
+          privateReason: error.cause === undefined ? undefined : reasonOf(error.cause),
           isShared: true,
         });
       }

@@ -173,8 +173,8 @@ export class CoreContext {
     for (const id of state?.workloads.keys() ?? []) this.touched.add(id);
   }
 
-  note(nodeId: string, text: string): void {
-    this.emit({ kind: "note", nodeId, text });
+  note(nodeId: string, text: string, privateReason?: string): void {
+    this.emit({ kind: "note", nodeId, text, ...privateReason && { privateReason } });
   }
 
   /**

@@ -2,6 +2,7 @@ import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { namesAction, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { AGENT_ERROR_HEADER } from "../../../runtime/lib/error_tags.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
 import { ErrorPartsSchema } from "../../../proto/gen/hypercore/v1/error_pb.ts";
@@ -37,8 +38,9 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     return new RuntimeError("canceled", `Cannot ${verb} on node "${node}": canceled`, { cause });
   }
   const [parts] = failure.findDetails(ErrorPartsSchema);
+  const isWhole = parts !== undefined || namesAction(failure.rawMessage);
   // Whether the other node's agent produced this error, as opposed to the connection.
-  const isTheirs = parts !== undefined || namesAction(failure.rawMessage);
+  const isTheirs = isWhole || failure.metadata.has(AGENT_ERROR_HEADER);
   if (isConnectionLoss(failure) || failure.code === Code.Unavailable && !isTheirs) {
     return unreachable(node, connectionReason(failure), { cause: error });
   }
@@ -46,7 +48,7 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     const message = `Cannot ${verb} on node "${node}": it did not respond in time`;
     return new RuntimeError("timeout", message, { cause: error });
   }
-  const message = isTheirs ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
+  const message = isWhole ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
   const [start] = failure.findDetails(ExecStartFailureSchema);
   if (start?.exitCode === 126 || start?.exitCode === 127) {
     return new ExecStartError(message, start.exitCode, { cause: error });

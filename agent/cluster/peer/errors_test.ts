@@ -46,3 +46,8 @@ Deno.test("a reason keeps the action if another action has failed than the calle
   assert.equal(bareReason(error, "pull it"), "it is gone");
   assert.equal(bareReason(error, "move it"), "Cannot pull it: it is gone");
 });
+
+Deno.test("a node that answers with an error does not count as unreachable, however that is worded", async () => {
+  const { message } = await received(new RuntimeError("unavailable", "the registry is down"));
+  assert.equal(message, 'Cannot read on node "n2": the registry is down');
+});

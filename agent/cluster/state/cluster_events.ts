@@ -18,6 +18,28 @@ export interface EventOptions {
    * that every node reports.
    */
   isShared?: boolean;
+  /**
+   * Follows the text of a note after a colon, but not for a token with a scope. Give here every reason that can name
+   * what belongs to others, such as the owner of a port.
+   */
+  privateReason?: string;
+}
+
+/**
+ * Splits a note that was sent or stored into its text and its {@linkcode EventOptions.privateReason}. A note of 0.5.0 has
+ * no `publicLength`, so all that follows its first colon counts as private.
+ */
+export function splitNote(
+  note: string,
+  publicLength = note.indexOf(": "),
+): { text: string; privateReason?: string } {
+  if (publicLength < 0 || publicLength >= note.length) return { text: note };
+  return { text: note.slice(0, publicLength), privateReason: note.slice(publicLength + ": ".length) };
+}
+
+/** The reverse of {@linkcode splitNote}. */
+export function joinNote(text: string, privateReason?: string): string {
+  return privateReason ? `${text}: ${privateReason}` : text;
 }
 
 /** Text of the event that is emitted when a member's machine begins to shut down. */
@@ -58,19 +80,22 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
 
   /** Publishes an event. Workload ids in the text of a note are replaced with the workloads' names. */
   emit(node: string, event: ClusterEventInit["event"], options: EventOptions = {}): void {
-    let { name = "" } = options;
+    const { name = "", privateReason = "" } = options;
+    const message: ClusterEventInit = { atMs: BigInt(this.nowMs()), node, name, event };
     if (event?.case === "note") {
-      const text = event.value;
-      const value = text.replace(WORKLOAD_ID, (id) => {
-        const own = this.nameOf(id);
-        name ||= own;
-        // Replace the workload's id with its name, unless the text already contains that name. The id is then
-        // needed to distinguish two workloads with the same name.
-        return own === "" || text.includes(`"${own}"`) ? id : own;
-      });
-      event = { case: "note", value };
+      message.name ||= event.value.match(WORKLOAD_ID)?.map((id) => this.nameOf(id)).find(Boolean) ?? "";
+      const whole = joinNote(event.value, privateReason);
+      const [text, reason] = [event.value, privateReason].map((part) =>
+        part.replace(WORKLOAD_ID, (id) => {
+          const own = this.nameOf(id);
+          // Replace the workload's id with its name, unless the text already contains that name. The id is then
+          // needed to distinguish two workloads with the same name.
+          return own === "" || whole.includes(`"${own}"`) ? id : own;
+        })
+      );
+      message.event = { case: "note", value: joinNote(text, reason) };
+      message.publicLength = text.length;
     }
-    const message = { atMs: BigInt(this.nowMs()), node, name, event };
     for (const listener of this.#listeners) listener(message, options);
     this.publish(message);
     this.#past.push(message);

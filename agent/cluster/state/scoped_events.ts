@@ -4,7 +4,7 @@ import { MAX_EVENT_READERS } from "../../../runtime/lib/channel.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { scopeKey } from "../../spec/scope_names.ts";
-import type { ClusterEventInit, ClusterEvents } from "./cluster_events.ts";
+import { type ClusterEventInit, type ClusterEvents, splitNote } from "./cluster_events.ts";
 
 /** Maximum number of streams of all scopes for one API method. A further stream gets `resource_exhausted`. */
 const MAX_SCOPED_STREAMS = MAX_EVENT_READERS / 4;
@@ -25,11 +25,11 @@ export class ScopedEvents {
   async *watch(scope: Pick<Scope, "name" | "covers">, signal: AbortSignal): AsyncGenerator<ClusterEventInit> {
     using _slot = this.#take(scopeKey(scope.name));
     for await (const each of this.#events.watch(signal)) {
-      const { atMs, node, name = "", event } = each;
+      const { atMs, node, name = "", event, publicLength } = each;
       if (!scope.covers(name.split("/")[0])) continue;
       if (event?.case === "workload") yield each;
       if (event?.case === "note") {
-        yield { atMs, node, name, event: { case: "note", value: noteWithoutReason(event.value) } };
+        yield { atMs, node, name, event: { case: "note", value: splitNote(event.value, publicLength).text } };
       }
     }
   }
@@ -44,12 +44,4 @@ export class ScopedEvents {
     this.#byScope.set(key, own);
     return held.move();
   }
-}
-
-/**
- * Removes the reason from a note "Cannot …: reason". The reason can name other users' workloads, such as the
- * owner of a port.
- */
-export function noteWithoutReason(note: string): string {
-  return note.replace(/^(Cannot .*?): .*/s, "$1");
 }

@@ -3,7 +3,7 @@ import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.t
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
-import type { ClusterEventInit, ClusterEvents } from "./cluster_events.ts";
+import { type ClusterEventInit, type ClusterEvents, splitNote } from "./cluster_events.ts";
 import { GOSSIP } from "../core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
 
@@ -52,18 +52,23 @@ export class SharedEvents {
     try {
       const content = unsealMessage(payload, { keys, context: CONTEXT });
       if (content === undefined) return;
-      const { node, name, event } = fromBinary(ClusterEventSchema, content);
-      events.emit(node, event, { name });
+      const { node, name, event, publicLength } = fromBinary(ClusterEventSchema, content);
+      if (event.case !== "note") return events.emit(node, event, { name });
+      const { text, privateReason } = splitNote(event.value, publicLength);
+      events.emit(node, { case: "note", value: text }, { name, privateReason });
     } catch (error) {
       log.debug("ignoring a damaged event of another node", { reason: reasonOf(error) });
     }
   }
 
-  #send({ node, name = "", event }: ClusterEventInit): void {
+  #send({ node, name = "", event, publicLength }: ClusterEventInit): void {
     const { membership, keys, log } = this.#options;
     if (event?.case !== "member" && !this.#admit(name.split("/")[0])) return;
     if (event?.case === "note") event = { case: "note", value: event.value.slice(0, MAX_NOTE_LENGTH) };
-    const content = toBinary(ClusterEventSchema, create(ClusterEventSchema, { node, name, event }));
+    const content = toBinary(
+      ClusterEventSchema,
+      create(ClusterEventSchema, { node, name, event, publicLength }),
+    );
     try {
       membership.notifyAgents(GOSSIP.event, sealMessage(content, { keys, context: CONTEXT }));
     } catch (error) {

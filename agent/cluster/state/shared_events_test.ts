@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { storedEvent, withoutReason } from "../../operations/history/core/past_events.ts";
 import { derivedKeys } from "../records/sealing.ts";
 import { ClusterEvents } from "./cluster_events.ts";
 import type { SerfMember } from "./serf_member.ts";
@@ -46,4 +47,12 @@ Deno.test("a node gossips few events per minute, and fewer for one application",
   clock.nowMs = 60_000;
   share("shop");
   assert.equal(sent.length, MAX_SHARED_EVENTS + 1);
+});
+
+Deno.test("the private reason of a note stays private on other nodes, and in their history", () => {
+  const [n1, n2] = [node("n1"), node("n2")];
+  n1.events.emit("n1", { case: "note", value: "stuck: web" }, { privateReason: "blog", isShared: true });
+  n2.shared.received({ sourceNode: "n1", payload: n1.sent[0] });
+  const stored = storedEvent(n2.events.after(0).events[0], () => false);
+  assert.deepEqual([stored.what, withoutReason(stored).what], ["stuck: web: blog", "stuck: web"]);
 });

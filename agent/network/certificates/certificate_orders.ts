@@ -455,11 +455,12 @@ export class CertificateOrders implements Disposable {
     if (kind === "unused") return;
     if (kind !== "dns") this.counters.failed++;
     log.warn("cannot order a certificate", { domain, reason: problem, failures });
-    if (problem !== before?.problem) this.#note(`Cannot order a certificate for "${domain}": ${problem}`);
+    if (problem !== before?.problem) this.#note(`Cannot order a certificate for "${domain}"`, problem);
   }
 
-  #note(value: string): void {
-    this.#options.events.emit(this.#options.nodeName, { case: "note", value }, { isShared: true });
+  #note(value: string, privateReason?: string): void {
+    const { events, nodeName } = this.#options;
+    events.emit(nodeName, { case: "note", value }, { privateReason, isShared: true });
   }
 }
 

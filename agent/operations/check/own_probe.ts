@@ -114,6 +114,7 @@ export async function probeNode(
     portFailures: manager.portFailures.map(({ hostPort, protocol = "tcp", reason }) =>
       `${hostPort}/${protocol}: ${reason}`
     ),
+    failedPorts: manager.portFailures.map(({ hostPort, protocol = "tcp" }) => `${hostPort}/${protocol}`),
     ipv4OnlyPorts: options.ports.ipv4OnlyPorts,
     tunnelPaths,
     addressClashes: [...options.subnets?.clashes ?? []],

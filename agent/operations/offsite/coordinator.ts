@@ -322,8 +322,8 @@ export class Coordinator implements AsyncDisposable {
     const { offsiteRecords, events, nodeName } = this.#options;
     await offsiteRecords.putProgress(progress);
     if (progress.problem === before.problem) return;
-    const value = progress.problem || "the offsite backups are complete again";
-    events.emit(nodeName, { case: "note", value }, { isShared: true });
+    const value = `the offsite backups are ${progress.problem ? "incomplete" : "complete again"}`;
+    events.emit(nodeName, { case: "note", value }, { privateReason: progress.problem, isShared: true });
   }
 }
 

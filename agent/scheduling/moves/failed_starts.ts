@@ -72,7 +72,7 @@ export interface FailedStartsOptions {
     rollout(application: string): { value: { serving: string } } | undefined;
   };
   /** Emits a message to `hypercore events`. */
-  note(text: string): void;
+  note(text: string, privateReason?: string): void;
   log: Log;
 }
 
@@ -211,7 +211,8 @@ export class FailedStarts implements AsyncDisposable {
     if (target === undefined || !startFailures.has(workloadId)) return;
     await this.#store(first, { revision, nodeIds });
     note(
-      `volume "${first.name}" is passed on to node "${target.name}", because workload ${workloadId} cannot start here: ${reason}`,
+      `volume "${first.name}" is passed on to node "${target.name}", because workload ${workloadId} cannot start here`,
+      reason,
     );
     try {
       await this.#move(volumes, target.id);

@@ -165,13 +165,16 @@ export function portsText(
  * Returns the status, with one detail in parentheses: the health of a running workload, or the reason or exit code of a stopped
  * one. Omits the exit if the workload has a newer reason not to run, for example a failed restart.
  */
-export function statusText({ status, exitCode, exitReason, reason, health, schedule }: WorkloadJson): string {
+export function statusText(
+  { status, exitCode, exitReason, reasonCode, health, schedule }: WorkloadJson,
+): string {
   if (schedule !== undefined) return scheduleText(schedule);
   if (health !== undefined && status !== "unreachable" && status !== "stalled") {
     return `${status} (${health})`;
   }
   const end = exitReason ?? exitCode;
-  return end !== undefined && hasStopped(status) && reason.endsWith(`${end}`) ? `${status} (${end})` : status;
+  const isLatest = status === "backing-off" ? reasonCode === "exited" : reasonCode !== "cannot-start";
+  return end !== undefined && hasStopped(status) && isLatest ? `${status} (${end})` : status;
 }
 
 /** Returns the number of restarts. While the workload runs, adds the reason for the last restart in parentheses. */

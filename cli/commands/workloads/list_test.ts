@@ -52,6 +52,14 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
     { id: "w1", status: "failed", exitCode: 137, exitReason: "out of memory", reason: "out of memory" },
     { id: "w2", status: "running", exitReason: "unhealthy", restarts: 2 },
     { id: "w3", status: "backing-off", exitCode: 1, reason: "ended: exit code 1", reasonCode: "exited" },
+    {
+      id: "w7",
+      status: "failed",
+      exitCode: 1,
+      reason: "Cannot start it: error 1",
+      reasonCode: "cannot-start",
+    },
+    { id: "w8", status: "failed", exitCode: 1, reason: "it gave up" },
     { id: "w4", status: "backing-off", exitCode: 1, reason: "Cannot restart it: the disk is full" },
     { id: "w5", status: "unreachable", health: "healthy" },
   ];
@@ -59,6 +67,7 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
   const { out } = await against({ cluster }, ["list"]);
   assert.match(out, /^w1 .* failed \(out of memory\) +- +0 .*\nw2 .* running +- +2 \(unhealthy\) /m);
   assert.match(out, /^w5 .* unreachable +- /m);
+  assert.match(out, /^w7 .* failed +- +0 .*\nw8 .* failed \(1\) /m);
   assert.match(out, /^w3 .* backing-off \(1\) +- +0 .*\nw4 .* backing-off +- +0 /m);
 });
 

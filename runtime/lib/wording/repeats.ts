@@ -50,10 +50,13 @@ export function withoutSubject(text: string, subject: string): string {
 
 /**
  * Replaces the volume names in an error text with "a volume", so that errors with the same cause on different
- * volumes compare equal.
+ * volumes compare equal. A name without quotes must be among `names`.
  */
-export function withoutVolumes(reason: string): string {
-  return reason.replace(/\bvolume (?:"[^"]+"|\S+(?= (?:has|requires)\b)|(?<=of volume )\S+$)/g, "a volume");
+export function withoutVolumes(reason: string, names: readonly string[] = []): string {
+  return reason.replace(
+    /\bvolume (?:"[^"]+"|([^\s,;:)]+))/g,
+    (mention, bare) => bare === undefined || names.includes(bare) ? "a volume" : mention,
+  );
 }
 
 /**

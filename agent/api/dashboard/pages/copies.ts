@@ -1,4 +1,4 @@
-import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppState, ServiceCopy } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Tone } from "../components/status.tsx";
 import { formatDuration, formatNames, formatTime } from "../format.ts";
@@ -36,10 +36,14 @@ export interface CopyFacts {
 export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
   const uses = services.flatMap((service) => Object.keys(service.volumes).map((key) => ({ key, service })));
   const data = Array.from(Map.groupBy(uses, ({ key }) => key), ([key, users]): AppData => {
-    const [{ service: { volumes, copies, restoredAtMs } }] = users;
+    const [{ service: { volumes, copies, copyStates, restoredAtMs } }] = users;
     const volume = facts.volumes.find(({ name, node }) => name === key && node !== "");
-    const safety = key in copies
-      ? mirrored(copies[key], { ...facts, volume })
+    const states = copyStates.filter((each) => each.volume === key);
+    const safety: Safety = states.length > 0
+      ? mirrored(states, { ...facts, volume })
+      // An agent of 0.5.0 sends only a text.
+      : key in copies
+      ? { tone: "warn", verdict: copies[key], places: [], notes: [] }
       : single(volumes[key], { ...facts, volume, isFolder: key.startsWith("/") });
     const restored = key in restoredAtMs
       ? [`It was restored from the backup of ${formatTime(Number(restoredAtMs[key]), facts.nowMs)}.`]
@@ -59,22 +63,16 @@ export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
 
 type Safety = Pick<AppData, "tone" | "verdict" | "places" | "notes">;
 
-/**
- * Rates the redundancy of a mirrored volume. `text` is an entry of `ServiceState.copies`, such as "n1 in
- * sync, n2 missing".
- */
-function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume }): Safety {
-  const places = text.split(", ").map((entry): AppData["places"][number] => {
-    const [node, ...words] = entry.split(" ");
+/** Rates the redundancy of a mirrored volume. */
+function mirrored(copies: ServiceCopy[], { volume, live }: CopyFacts & { volume?: Volume }): Safety {
+  const places = copies.map(({ node, state }): AppData["places"][number] => {
     const listed = volume?.copies.find((copy) => copy.node === node);
-    if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
-    if (words.join(" ") === "unconfirmed") return { node, state: "unconfirmed", tone: "warn" };
+    if (!live.has(node) || state === "missing") return { node, state: "unreachable", tone: "bad" };
+    if (state === "unconfirmed") return { node, state, tone: "warn" };
     // Check the volume list as well as the service's state. After a mirror's node has rebooted, the service's
     // state still says "in sync" until the volume's primary notices. Only the volume list shows that the
     // mirror is resyncing.
-    if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
-      return { node, state: "in sync", tone: "good" };
-    }
+    if (state === "in sync" && listed?.state !== "catching up") return { node, state, tone: "good" };
     const progress = listed?.progress ? ` (${Math.floor(100 * listed.progress)} %)` : "";
     return { node, state: `catching up${progress}`, tone: "warn" };
   });

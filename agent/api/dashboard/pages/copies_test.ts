@@ -14,7 +14,12 @@ function describe(
     listed?: Omit<MessageInitShape<typeof VolumeSchema>, "$typeName">;
   },
 ): string {
-  const service = { volumes: { [key]: "n1" }, copies: copies === undefined ? {} : { [key]: copies } };
+  const copyStates = copies?.split(", ").map((each) => ({
+    volume: key,
+    node: each.slice(0, 2),
+    state: each.slice(3),
+  }));
+  const service = { volumes: { [key]: "n1" }, copyStates };
   const app = create(AppStateSchema, { services: [{ name: "a", ...service }, { name: "b", ...service }] });
   const volumes = listed ? [create(VolumeSchema, { name: key, node: "n1", ...listed })] : [];
   const [data, ...others] = dataOf(app, {
@@ -55,4 +60,12 @@ Deno.test("a plain volume or a directory has no copy, and says whether it has a 
     describe({ key: "/srv" }),
     /^Directory \/srv .* No copy .* Backups do not include bind mounts/,
   );
+});
+
+Deno.test("the text about the copies is shown if the agent sends no states", () => {
+  const app = create(AppStateSchema, {
+    services: [{ volumes: { data: "n1" }, copies: { data: "n1 in sync, n2 missing" } }],
+  });
+  const [{ verdict }] = dataOf(app, { volumes: [], live: new Set(["n1"]), nowMs: 0 });
+  assert.equal(verdict, "n1 in sync, n2 missing");
 });

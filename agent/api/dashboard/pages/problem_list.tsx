@@ -2,7 +2,7 @@ import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { groupSimilar } from "../../../../runtime/lib/wording/repeats.ts";
-import { type Cause, causesOf, sharedOf } from "../../../operations/check/list/grouping.ts";
+import { afterSubject, type Cause, causesOf, sharedOf } from "../../../operations/check/list/grouping.ts";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
 import { statusOf, toneOf } from "../components/status.tsx";
@@ -119,17 +119,17 @@ function Summary(
 }
 
 function CauseItem({ cause: { status, findings, effects }, ...view }: View & { cause: Cause }) {
-  const [{ commands, probedAtMs }] = findings;
+  const [{ claim, commands, probedAtMs }] = findings;
   const { text, remedy } = wordingOf(findings);
   const advice = commands.length > 0 ? `${remedy}: ${commands.join("; ")}` : remedy;
-  const [claim, ...details] = text.split(": ");
+  const head = claim !== "" && text.startsWith(claim) ? claim : text;
   return (
     <li>
       <h3 class={`status ${toneOf(status)}`}>
-        <Statement like={findings} text={claim} {...view} />
-        {details.length > 0 && (
+        <Statement like={findings} text={head} {...view} />
+        {head !== text && (
           <span class="details">
-            : <AgentText text={details.join(": ")} />
+            <AgentText text={text.slice(head.length)} />
           </span>
         )}
       </h3>
@@ -185,7 +185,7 @@ function Statement(
         );
       })}
       {like.length > limit && ` and ${like.length - limit} more`}
-      <AgentText text={`: ${text}`.replace(/^: it /, like.length === 1 ? " " : ": each ")} />
+      <AgentText text={afterSubject(text, like.length === 1 ? "" : "each")} />
     </>
   );
 }

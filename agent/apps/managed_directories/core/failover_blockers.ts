@@ -10,7 +10,7 @@ import { pinnedDirectories, unpinnedPaths } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
 import { nodeGrants } from "../../../spec/host/host_privileges.ts";
-import { allowCommand, entryFor, pathEntry, subjectOf } from "../../../../runtime/access/allowlist.ts";
+import { allowCommand, entryFor, pathEntry } from "../../../../runtime/access/allowlist.ts";
 
 /**
  * A project whose directory is a mirrored volume, and the services that fail over together with that volume.
@@ -69,24 +69,22 @@ export function needsOfNode({ template }: Service): string[] {
 
 /**
  * Returns a warning if no other node could run `service`, because each lacks a path, device or privilege.
- * `refusals` has each other node's reason for rejecting the service, or an empty string. The warning also
+ * `verdicts` has each other node's answer about the service, if it has given one. The warning also
  * names the other `services` that share volumes with the service.
  */
 export function failoverWarning(
   service: Service,
-  { application, services, refusals }: {
+  { application, services, verdicts }: {
     application: string;
     services: readonly Service[];
-    refusals: readonly string[];
+    verdicts: readonly ({ lacksHostAccess: boolean } | undefined)[];
   },
 ): string | undefined {
   const { name, template } = service;
   const needs = needsOfNode(service);
-  // Consider only those rejections by nodes that name something that the service needs from a node, such as a
-  // device. Other rejections, such as a lack of capacity, are temporary, and `hypercore check` reports them.
-  const namesNeed = (refusal: string) =>
-    needs.some((need) => refusal.includes(subjectOf(need).replace(/^device:/, "")));
-  if (refusals.length === 0 || !(template!.homeTie || refusals.every(namesNeed))) return undefined;
+  // Other rejections, such as a lack of capacity, are temporary, and `hypercore check` reports them.
+  const isUnmet = verdicts.every((each) => each?.lacksHostAccess);
+  if (verdicts.length === 0 || !(template!.homeTie || isUnmet)) return undefined;
   const { members } = groupWith(
     requestedVolumes(template!),
     services,

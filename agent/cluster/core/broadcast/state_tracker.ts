@@ -347,7 +347,7 @@ export class StateTracker {
     if (table.get(nodeId) === undefined) return;
     if (nowMs - (this.#notedMs.get(nodeId) ?? -Infinity) < NOTE_MS) return;
     this.#notedMs.set(nodeId, nowMs);
-    this.#context.note(nodeId, `Cannot accept the node's state: ${reason}`);
+    this.#context.note(nodeId, "Cannot accept the node's state", reason);
   }
 
   #askAnother(): void {

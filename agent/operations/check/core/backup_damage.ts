@@ -1,5 +1,5 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { backupCommand, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
 /**
@@ -25,7 +25,7 @@ export function damagedBackups(snapshot: Snapshot): Finding[] {
         : `if the cause stays, delete all its backups with "${commandLine`hypercore volume remove --backups ${subject}`}", and make a new one`;
       return {
         ...line,
-        text: `its backups on ${failed.node} may be damaged, and cannot be repaired: ${failed.problem}`,
+        ...explained(`its backups on ${failed.node} may be damaged, and cannot be repaired`, failed.problem),
         remedy: `correct the cause, and wait an hour for the next repair; ${last}`,
       };
     }

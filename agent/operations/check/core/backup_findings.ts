@@ -1,7 +1,7 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { backupCommand, durationText, type Snapshot, type WorkloadInfo } from "./snapshot.ts";
 
 /** Number of backup intervals without a backup after which the backup counts as late. */
@@ -27,7 +27,7 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
       status: "warning",
       topic: "backup",
       subject: name,
-      text: backupText(lateness, { problem: state.backupProblem }),
+      ...backupWording(lateness, { problem: state.backupProblem }),
       remedy: backupRemedy(`"${command}"`, state.backupProblem),
       summary: {
         text: backupSummary(state),
@@ -43,10 +43,10 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
   });
 }
 
-function backupText(lateness: string, { problem, where = "" }: { problem: string; where?: string }): string {
+function backupWording(lateness: string, { problem, where = "" }: { problem: string; where?: string }) {
   return problem === ""
-    ? `it has no recent backup${where}: ${lateness}`
-    : `it cannot be backed up${where}: ${lateness}. The error is: ${problem}`;
+    ? explained(`it has no recent backup${where}`, lateness)
+    : explained(`it cannot be backed up${where}`, `${lateness}. The error is: ${problem}`);
 }
 
 function backupRemedy(command: string, problem: string): string {
@@ -75,7 +75,7 @@ export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
     status: "warning",
     topic: "offsite",
     subject: "cluster",
-    text: backupText(`${age}, and one is due every ${durationText(everyMs)}`, { problem, where: " offsite" }),
+    ...backupWording(`${age}, and one is due every ${durationText(everyMs)}`, { problem, where: " offsite" }),
     remedy: backupRemedy(`"hypercore backup offsite backup"`, problem),
   }];
 }

@@ -15,7 +15,7 @@ import {
   isOnlyUnhealthy,
   type Problem,
 } from "../../../apps/core/problems.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
 const UNHEALTHY = { status: "critical", outcome: "unhealthy" } as const;
@@ -47,10 +47,10 @@ export function degradedFindings(applications: readonly AppReport[]): Finding[] 
       found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(subject, lesser) });
     }
     if (problem !== "") {
-      const text = `its last update failed: ${problem}`;
+      const wording = explained("its last update failed", problem);
       const meanwhile = status === "down" ? "" : `; revision ${revision} keeps running until then`;
       const remedy = `correct the cause and deploy again${meanwhile}`;
-      found.push({ status: "warning", topic: "rollout", subject, text, remedy });
+      found.push({ status: "warning", topic: "rollout", subject, ...wording, remedy });
     }
     return found;
   });
@@ -95,7 +95,7 @@ function ofApplication(application: AppReport): Finding[] {
   if (status === "failed") {
     return [{
       ...line,
-      text: `its first deploy has failed: ${problem}`,
+      ...explained("its first deploy has failed", problem),
       remedy: "correct the cause and deploy again, or remove the application",
     }];
   }
@@ -146,7 +146,7 @@ function ofWorkload(instance: ListedInstance): Finding[] {
   }
   const reason = absenceOf(instance);
   const summary = { text: `it is down now: ${withoutVolumes(reason)}`, remedy };
-  return [{ ...DOWN, topic: "workload", subject, text: `down now: ${reason}`, remedy, summary }];
+  return [{ ...DOWN, topic: "workload", subject, ...explained("down now", reason), remedy, summary }];
 }
 
 /**

@@ -21,6 +21,8 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
    * those probes, in milliseconds since the Unix epoch.
    */
   probedAtMs?: number;
+  /** The beginning of `text` that states the problem, if an explanation follows. */
+  claim?: string;
   commands?: string[];
   outcome?: PredictedOutcome["outcome"] | "down" | "unhealthy";
   /** Set if the subject counts as down, but may still serve on a node whose agent does not respond. */
@@ -35,6 +37,11 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   blamed?: readonly string[];
   cause?: string;
   summary?: { text: string; remedy: string };
+}
+
+/** Returns the wording of a finding that states a problem and then explains it. */
+export function explained(claim: string, explanation: string): { claim: string; text: string } {
+  return { claim, text: `${claim}: ${explanation}` };
 }
 
 /** The fields that identify a finding (a result of the cluster check) for as long as its problem lasts. */

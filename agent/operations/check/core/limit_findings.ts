@@ -6,7 +6,7 @@ import { isNearlyUsedUp } from "../../../spec/limits.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import { chosenCopiesOf, explicitMinimumOf } from "../../../storage/volumes/core/spare.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
 /**
@@ -57,12 +57,11 @@ function lowBytes({ name: subject, probe }: NodeInfo): Finding[] {
   if (free >= Math.max(LOW_DISK, 2 * probe.diskReserve)) return [];
   const isFull = free < probe.diskReserve;
   const level = `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`;
-  const text = `${isFull ? "it has run out of disk space" : "it is low on disk space"}: ${level}`;
   return [{
     status: isFull ? "critical" : "warning",
     topic: "disk",
     subject,
-    text,
+    ...explained(isFull ? "it has run out of disk space" : "it is low on disk space", level),
     remedy: diskRemedy(subject),
   }];
 }
@@ -74,14 +73,12 @@ function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
   // Warn only if few inodes are free: less than the fraction `LOW_DISK`, or close to the reserve that
   // workloads must leave free. The agent deletes unused images before this threshold is reached.
   if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
-  const text = `it is low on inodes: ${
-    Math.floor(100 * free / total)
-  } % of its disk's inodes are free (${free} files)`;
+  const level = `${Math.floor(100 * free / total)} % of its disk's inodes are free (${free} files)`;
   return [{
     status: free < reserve ? "critical" : "warning",
     topic: "inodes",
     subject,
-    text,
+    ...explained("it is low on inodes", level),
     remedy: diskRemedy(subject),
   }];
 }

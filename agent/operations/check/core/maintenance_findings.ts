@@ -13,7 +13,7 @@ import type { DomainStatus } from "../../../network/certificates/domain_statuses
 import { RENEW_AFTER } from "../../../network/certificates/renewal_time.ts";
 import type { LastRun, ScheduleRecords } from "../../../scheduling/cron/schedule_records.ts";
 import type { UnconfirmedItem } from "../../admin/unconfirmed_records.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { durationText } from "./snapshot.ts";
 
 /**
@@ -45,7 +45,7 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
     const about = { topic: "certificate", subject: name, remedy: `correct the cause, and ${retry}` };
     // Without a certificate authority, a domain has a problem but no next attempt. Plain HTTP is a valid choice.
     if (used && !notAfterMs && problem && nextAttemptMs) {
-      return [{ ...about, status: "warning", text: `it has no certificate yet: ${problem}` }];
+      return [{ ...about, status: "warning", ...explained("it has no certificate yet", problem) }];
     }
     // Skip the certificates of domains that no workload uses, which may simply expire. The exception is a
     // domain that redirects to a used one, such as its `www.` form, if its renewal has reported a problem.
@@ -60,6 +60,7 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
     return [{
       ...about,
       status: nowMs < endMs ? "warning" : "critical",
+      claim: `its certificate ${expiry}`,
       text: `its certificate ${expiry}, and the renewal is overdue${problem ? `: ${problem}` : ""}`,
     }];
   });
@@ -97,9 +98,10 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
       status: "warning",
       topic: "suspended",
       subject: node,
-      text: `it has quarantined settings: they ${origin}, and have no effect until you confirm them: ${
-        names.join(", ")
-      }${more}`,
+      ...explained(
+        "it has quarantined settings",
+        `they ${origin}, and have no effect until you confirm them: ${names.join(", ")}${more}`,
+      ),
       remedy: `see "${commandLine`hypercore node review ${node}`}"; ` +
         `${condition}, run "${commandLine`hypercore node confirm ${node}`}"`,
     };

@@ -9,7 +9,7 @@ import { isForVisitors } from "../../../../runtime/network/foreign_firewalls/vis
 import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
 import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
 import { TAG } from "../../../cluster/core/tags.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { intendedDrops } from "./ports/closed_ports.ts";
 import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
@@ -84,11 +84,10 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
 function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
   const line = { topic: "network", subject };
   if (probe !== undefined && packets?.failure !== undefined) {
-    const text = `its network could not be tested: ${packets.failure}`;
     return [{
       ...line,
       status: "warning",
-      text,
+      ...explained("its network could not be tested", packets.failure),
       remedy: "find out whether the node is overloaded, and run the check again",
     }];
   }
@@ -254,7 +253,7 @@ function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | 
     case "tunnel":
       return {
         topic: "tunnel",
-        text: `its workloads cannot reach those of ${receivers}: no answer on ${ports}`,
+        ...explained(`its workloads cannot reach those of ${receivers}`, `no answer on ${ports}`),
         remedy,
       };
     default:
@@ -299,7 +298,7 @@ function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[
     return {
       ...line,
       status: "critical",
-      text: `its workloads cannot reach those of ${names}: ${reason}`,
+      ...explained(`its workloads cannot reach those of ${names}`, reason),
       remedy: "give all nodes the same --tunnel, and each its own address and subnet",
     };
   });

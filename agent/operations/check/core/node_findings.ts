@@ -3,7 +3,7 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
 import { isRefused } from "../../../cluster/core/tags.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { durationText, type NodeInfo, type Snapshot, someOf } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 import { conditionRemedy, conditionText } from "../../../cluster/core/liveness/conditions.ts";
@@ -28,9 +28,12 @@ export function majorityFindings({ headcount, nodes }: Snapshot): Finding[] {
     topic: "majority",
     isForecast: !isLost,
     subject: "cluster",
-    text: isLost
-      ? `it has no majority: ${reach}, so failovers and scheduled jobs are paused`
-      : `if another node dies, failovers and scheduled jobs would stop for lack of a majority: ${reach}`,
+    ...isLost
+      ? explained("it has no majority", `${reach}, so failovers and scheduled jobs are paused`)
+      : explained(
+        "if another node dies, failovers and scheduled jobs would stop for lack of a majority",
+        reach,
+      ),
     remedy: `start or reconnect the other nodes. For each node that is gone for good, ${adviseNodeLost()}`,
     blamed: isLost ? [] : unreachable.map(({ id }) => id),
   }];
@@ -107,10 +110,12 @@ export function ownProblems(
   { id, name: subject, tags, conditions, probe, probeFailure }: NodeInfo,
 ): Finding[] {
   if (isRefused({ tags })) {
-    const text =
-      "its agent has an incompatible version: no application can be deployed or changed while that agent runs";
+    const wording = explained(
+      "its agent has an incompatible version",
+      "no application can be deployed or changed while that agent runs",
+    );
     const remedy = "stop that agent, and give all nodes the same version";
-    return [{ status: "critical", topic: "version", subject, text, remedy }];
+    return [{ status: "critical", topic: "version", subject, ...wording, remedy }];
   }
   const found: Finding[] = [];
   if (probeFailure !== undefined) {
@@ -120,7 +125,7 @@ export function ownProblems(
       status: "warning",
       topic: "port",
       subject,
-      text: `it does not respond: ${probeFailure}`,
+      ...explained("it does not respond", probeFailure),
       remedy,
       blamed: [id],
     });
@@ -131,8 +136,8 @@ export function ownProblems(
     // Record this node as the cause of the problem, unless its only fault is a bad network link. A bad link
     // cannot be why the node refuses new workloads.
     const blamed = conditions?.join() === "network" ? [] : [id];
-    const text = `it accepts no new workloads: ${probe.refusalReason || probe.refusal}`;
-    found.push({ status: "critical", topic: "runtime", subject, text, remedy, blamed });
+    const wording = explained("it accepts no new workloads", probe.refusalReason || probe.refusal);
+    found.push({ status: "critical", topic: "runtime", subject, ...wording, remedy, blamed });
   } else if (probe.trialFailure !== "") {
     found.push({ status: "critical", topic: "runtime", subject, text: probe.trialFailure, remedy: "" });
   }
@@ -141,9 +146,9 @@ export function ownProblems(
     found.push({ status: "warning", topic: "backup", subject, text, remedy: UPGRADE_RESTIC });
   }
   if (probe.copyDefect !== "") {
-    const text = `its mirrored volumes are at risk: ${probe.copyDefect}`;
+    const wording = explained("its mirrored volumes are at risk", probe.copyDefect);
     const remedy = `install the packages that ${subject} had before its last upgrade, or a later Hypercore`;
-    found.push({ status: "warning", topic: "programs", subject, text, remedy });
+    found.push({ status: "warning", topic: "programs", subject, ...wording, remedy });
   }
   if (probe.removablePackages.length > 0) {
     const names = probe.removablePackages;
@@ -157,14 +162,17 @@ export function ownProblems(
       remedy: `run "${command}" as root on ${subject}`,
     });
   }
-  for (const failure of new Set(probe.portFailures)) {
+  for (
+    const [failure, port] of new Map(probe.portFailures.map((each, at) => [each, probe.failedPorts.at(at)]))
+  ) {
     const remedy =
       `stop the program that uses this port on ${subject}; the agent then opens the port within a minute`;
     found.push({
       status: "warning",
       topic: "port",
       subject,
-      aspect: failure.split(":")[0],
+      aspect: port ?? failure,
+      claim: port && `it cannot open host port ${port}`,
       text: `it cannot open host port ${failure}`,
       remedy,
     });
@@ -201,12 +209,11 @@ export function versionFindings(live: readonly NodeInfo[]): Finding[] {
     byVersion,
     ([version, nodes]) => `${version} on ${someOf(nodes.map(({ name }) => name))}`,
   );
-  const text = `the agents have different versions: ${parts.sort().join("; ")}`;
   return [{
     status: "warning",
     topic: "version",
     subject: "cluster",
-    text,
+    ...explained("the agents have different versions", parts.sort().join("; ")),
     remedy: 'upgrade the older agents with "hypercore upgrade --all"',
   }];
 }

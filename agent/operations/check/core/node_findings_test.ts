@@ -9,3 +9,14 @@ Deno.test("check names the agent's packages that apt can remove, and the command
   assert.match(problems[0].text, /^its agent needs containerd, runc, which apt can remove/);
   assert.equal(problems[0].remedy, 'run "apt-mark manual containerd runc" as root on n2');
 });
+
+Deno.test("a port that cannot be opened is identified by its field, and shown without that too", () => {
+  const scene = new Scene(3);
+  const portFailures = ["80/tcp is in use"];
+  scene.set(["n2"], { probe: { portFailures, failedPorts: ["80/tcp"] } });
+  scene.set(["n3"], { probe: { portFailures } });
+  assert.deepEqual(problemsOf(scene).map(({ subject, aspect, text }) => [subject, aspect, text]), [
+    ["n2", "80/tcp", "it cannot open host port 80/tcp is in use"],
+    ["n3", "80/tcp is in use", "it cannot open host port 80/tcp is in use"],
+  ]);
+});

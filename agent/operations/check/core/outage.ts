@@ -51,6 +51,8 @@ export interface OutageEffect extends Next {
   application?: string;
   name: string;
   nodeId: string;
+  /** Names of the workload's volumes. */
+  volumes: string[];
 }
 
 interface Next {
@@ -87,9 +89,15 @@ export function outageOf(snapshot: Snapshot): Outage {
   return {
     nodes: downNodes(snapshot),
     lacksMajority: !isMajority(snapshot.headcount),
-    workloads: Array.from(outlooks.values(), ({ workload: { name, request: { replica } }, ...next }) => (
-      { application: replica?.application, name: replica?.service ?? name, ...next }
-    )),
+    workloads: Array.from(
+      outlooks.values(),
+      ({ workload: { name, volumes, request: { replica } }, ...next }) => ({
+        application: replica?.application,
+        name: replica?.service ?? name,
+        volumes: volumes.map(({ register }) => register.name),
+        ...next,
+      }),
+    ),
     volumes: snapshot.volumes.flatMap((info) => {
       const { name: volume, holder } = info.register;
       const ids = new Set([holder, ...copiesOf(info.register).map(({ nodeId }) => nodeId)]);

@@ -5,7 +5,7 @@ import { isMirrored } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
 import { adviseOnDiscarded } from "../../../storage/volumes/discarded_volumes.ts";
 import { copiesAdvice } from "./copies_advice.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { OUTCOMES, type PredictedOutcome } from "./forecast.ts";
 import { discardedNames, usedAmong } from "./lost_copies.ts";
 import { durationText, isLiveVoter, nodeName, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
@@ -126,8 +126,11 @@ function downOf(
   if (down.length === 0) return undefined;
   const [lost] = down.flatMap((workload) => usedAmong(discardedNames(snapshot), workload));
   if (lost !== undefined) {
-    const text = `down now: ${someOf(down.map(shortName))}, because the data of volume ${lost} is lost`;
-    return { status: "critical", outcome: "down", text, remedy: adviseOnDiscarded(lost) };
+    const wording = explained(
+      "down now",
+      `${someOf(down.map(shortName))}, because the data of volume ${lost} is lost`,
+    );
+    return { status: "critical", outcome: "down", ...wording, remedy: adviseOnDiscarded(lost) };
   }
   const homes = down.flatMap(({ nodeId, directoryNodeId, volumes }) =>
     nodeId ?? directoryNodeId ?? volumes.map(({ register }) => register.holder)
@@ -142,9 +145,10 @@ function downOf(
   return {
     status: "critical",
     outcome: "down",
-    text: `${verdict}: ${someOf(down.map(shortName))}${
-      home === undefined ? "" : `, waiting for ${someOf(homes)}`
-    }`,
+    ...explained(
+      verdict,
+      someOf(down.map(shortName)) + (home === undefined ? "" : `, waiting for ${someOf(homes)}`),
+    ),
     remedy,
     summary: { text: mayServe ? "it may be down" : "it is down now", remedy },
     mayServe,
@@ -188,11 +192,12 @@ function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): st
  * contains no names, so that it is the same for all applications with this predicted outcome.
  */
 function outcomeSummary(worst: readonly PredictedOutcome[]): string {
-  const { outcome = "serves", reason } = worst.at(0) ?? {};
+  const { outcome = "serves", reason, workload } = worst.at(0) ?? {};
+  const volumes = workload?.volumes.map(({ register }) => register.name);
   const loss = maxLossOf(worst) > 0 ? " (restoring a backup would lose the later writes)" : "";
   const why = reason === undefined
     ? ""
-    : `${outcome === "returns" ? ", but" : ":"} ${withoutVolumes(reason)}`;
+    : `${outcome === "returns" ? ", but" : ":"} ${withoutVolumes(reason, volumes)}`;
   return `it ${RISKS[outcome]}${loss}${why}`;
 }
 

@@ -12,7 +12,7 @@ import {
   mirrorProblem,
   mirrorState,
 } from "../../../storage/volumes/core/mirroring.ts";
-import type { Finding } from "./finding.ts";
+import { explained, type Finding } from "./finding.ts";
 import { backupTimes, isReplacedData, liveMirrors, nodeName, reachIn, type Snapshot } from "./snapshot.ts";
 import { spareDecision } from "./spare_findings.ts";
 
@@ -34,7 +34,10 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
         status: "warning",
         topic: "restore",
         subject,
-        text: `it was restored to older data: a copy from ${ageText(snapshot.nowMs - restoredAtMs)} ago`,
+        ...explained(
+          "it was restored to older data",
+          `a copy from ${ageText(snapshot.nowMs - restoredAtMs)} ago`,
+        ),
         remedy,
         summary: { text: "it was restored to older data", remedy },
       });

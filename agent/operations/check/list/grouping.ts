@@ -50,6 +50,11 @@ export function sharedOf(finding: Finding): { text: string; remedy: string } {
   return { text: withoutSubject(text, finding.subject), remedy: withoutSubject(remedy, finding.subject) };
 }
 
+/** Returns a finding's text as it follows the name of the subject, for which a leading "it" stands. */
+export function afterSubject(text: string, pronoun = ""): string {
+  return `: ${text}`.replace(/^: it /, pronoun === "" ? " " : `: ${pronoun} `);
+}
+
 function likenessOf(finding: Finding): string {
   return JSON.stringify([finding.topic, sharedOf(finding), finding.commands]);
 }

@@ -55,6 +55,7 @@ function ofNode(finding: Finding, { node, outage }: { node: DownNode; outage: Ou
   return {
     ...finding,
     status: held.length > 0 ? "critical" : "warning",
+    claim: state,
     text: `${state}${counts.length === 0 ? "" : `: ${counts.join(", ")}`}${data}`,
     remedy: remedyOf(services.at(0)),
     summary: { text: state, remedy: remedyOf() },
@@ -84,7 +85,7 @@ function adviceOf(
  * Replaces the original text if an unreachable node fully explains the problem.
  */
 function ofOwner(finding: Finding, outlooks: readonly OutageEffect[]): Finding {
-  const alike = Map.groupBy(servicesOf(outlooks), ({ text }) => withoutVolumes(text));
+  const alike = Map.groupBy(servicesOf(outlooks), ({ text, volumes }) => withoutVolumes(text, volumes));
   const next = Array.from(
     alike,
     ([shared, like]) =>
@@ -96,7 +97,8 @@ function ofOwner(finding: Finding, outlooks: readonly OutageEffect[]): Finding {
   const doubt = finding.mayServe ? "it may be down; " : "";
   const who = finding.topic === "workload" ? "it" : "it has a service that";
   const text = `${who} is ${[...alike.keys()].join("; or ")}`;
-  return { ...finding, text: doubt + next, summary: { text, remedy: (finding.summary ?? finding).remedy } };
+  const summary = { text, remedy: (finding.summary ?? finding).remedy };
+  return { ...finding, claim: undefined, text: doubt + next, summary };
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
-import { sharedOf } from "./grouping.ts";
+import { afterSubject, sharedOf } from "./grouping.ts";
 
 /**
  * The topics of findings, grouped by the noun for their subject, such as "node". The subjects of all other
@@ -48,9 +48,7 @@ const TOPICS = {
 export function statementOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
   const [first] = like;
   const { text, remedy } = like.length === 1 ? first : sharedOf(first);
-  const subject = subjectOf(like);
-  const sentence = text.startsWith("it ") ? `${subject}${text.slice("it".length)}` : `${subject}: ${text}`;
-  return { text: sentence, remedy, commands: first.commands };
+  return { text: subjectOf(like) + afterSubject(text), remedy, commands: first.commands };
 }
 
 function subjectOf(like: readonly Finding[]): string {

@@ -5,10 +5,9 @@ import {
   type StoredIncident,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
-import type { ClusterEventInit } from "../../../cluster/state/cluster_events.ts";
+import { type ClusterEventInit, splitNote } from "../../../cluster/state/cluster_events.ts";
 import { isPartOf } from "../../../spec/replica_name.ts";
 import { isAboutNode, withoutSecrets } from "./observation.ts";
-import { noteWithoutReason } from "../../../cluster/state/scoped_events.ts";
 
 /**
  * Time after an incident during which the events of its node still belong to the incident, in milliseconds. A
@@ -18,7 +17,7 @@ const AFTERMATH_MS = 60_000;
 
 /** Returns an event as the history keeps it: without the payload of a user event, and without secrets. */
 export function storedEvent(
-  { atMs, node, name = "", event }: ClusterEventInit,
+  { atMs, node, name = "", event, publicLength }: ClusterEventInit,
   isApplication: (name: string) => boolean,
 ): StoredEvent {
   const stored = create(StoredEventSchema, { atMs: Number(atMs), node, name, kind: event?.case });
@@ -36,6 +35,7 @@ export function storedEvent(
       return {
         ...stored,
         what: withoutSecrets(event.value),
+        publicLength: withoutSecrets(splitNote(event.value, publicLength).text).length,
         name: name || applicationIn(event.value, isApplication),
       };
     default:
@@ -53,9 +53,9 @@ function applicationIn(note: string, isApplication: (name: string) => boolean): 
   return other === undefined ? only : "";
 }
 
-/** Returns an event as a token with a scope may see it. See {@linkcode noteWithoutReason}. */
+/** Returns an event as a token with a scope may see it. */
 export function withoutReason(event: StoredEvent): StoredEvent {
-  return event.kind === "note" ? { ...event, what: noteWithoutReason(event.what) } : event;
+  return event.kind === "note" ? { ...event, what: splitNote(event.what, event.publicLength).text } : event;
 }
 
 /** Converts a stored event back to a cluster event; the reverse of {@linkcode storedEvent}. */

@@ -2055,8 +2055,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   exitReason: string;
 
   /**
-   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down", "cannot-wake" or
-   * "removing-container". Empty for other reasons, and on nodes that run 0.4.0.
+   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down", "cannot-wake",
+   * "cannot-start", "awaits-copies" or "removing-container". Empty for other reasons.
    *
    * @generated from field: string reason_code = 440;
    */
