@@ -35,8 +35,7 @@ export function openService(
   const { core, view, states, recordSync, network } = cluster;
   const { volumes, imageRecords, registers: { records: volumeRecords } } = options.storage;
   const { placer, locks, limits, requests } = options.scheduling.placement;
-  const { store, appVolumes, inventory, appLocks, urls, workloadCalls, appStates, homes, garbage } = parts;
-  const { imageChoice, dataHistory, dataImages, imageUpdates, dataGuard, leftVolumes } = parts;
+  const { store, appVolumes, appLocks, urls, workloadCalls, appStates, garbage, dataImages } = parts;
   const { changes, watcher, replicaStops, appBackups, hasBackups } = parts;
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
   const rollouts = { store, core, states, watcher, urls, manager, protections, hasBackups };
@@ -54,8 +53,7 @@ export function openService(
     volumeRecords,
   });
   const service = appService({
-    store,
-    changes,
+    ...parts,
     adoption: new Adoption({
       store,
       core,
@@ -67,15 +65,8 @@ export function openService(
       nowMs: Date.now,
     }),
     states: appStates,
-    homes,
-    inventory,
-    leftVolumes,
-    imageUpdates,
-    imageChoice,
     core,
     backups: appBackups,
-    dataImages,
-    replicaStops,
     restarts,
     sources,
     grants: { nodeId, store, locks: appLocks },
@@ -90,21 +81,17 @@ export function openService(
       newId,
     }),
     jobs: new ServiceJobs({
+      ...parts,
       nodeName,
-      dataGuard,
       volumeRecords,
       volumes,
       locks: appLocks,
       nodeId,
       calls: workloadCalls,
-      store,
       core,
       states,
       placer,
       limits,
-      imageChoice,
-      dataHistory,
-      leftVolumes,
       workloadSecrets,
       newId,
     }),
@@ -124,11 +111,9 @@ export function openService(
   });
   const api = appApi(service);
   const previews = previewApi({
-    changes,
+    ...parts,
     backups: appBackups,
-    replicaStops,
     restarts,
-    store,
     core,
     view,
     volumeRecords,

@@ -218,10 +218,7 @@ export class WorkloadContext {
       memory: this.memory,
     });
     this.routes = new RouteSync({
-      proxy: options.proxy,
-      ports: options.ports,
-      setTimer: options.setTimer,
-      log: options.log,
+      ...options,
       routes: () => {
         const workloads = Array.from(this.workloads.values(), (workload) => workload.routable);
         const own = {
@@ -233,11 +230,7 @@ export class WorkloadContext {
       },
     });
     this.health = new HealthChecks({
-      engine: options.engine,
-      nowMs: options.nowMs,
-      steadyMs: options.steadyMs,
-      setTimer: options.setTimer,
-      random: options.random,
+      ...options,
       hasRuntimeFailed: () => this.knownConditions.includes("runtime"),
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
       onProven: (workload) => {

@@ -140,8 +140,7 @@ export class DiskGuard {
     );
     for (const id of this.#accounts.keys()) if (!workloads.has(id)) this.#accounts.delete(id);
     for (const [id, isActive] of workloads) {
-      const account = this.#accounts.get(id) ?? { since: before, rate: 0 };
-      this.#accounts.set(id, account);
+      const account = this.#accounts.getOrInsert(id, { since: before, rate: 0 });
       account.since = isActive ? { ...account.since, free: Math.max(account.since.free, free) } : now;
       if (!this.#isLow) account.blame = undefined;
     }

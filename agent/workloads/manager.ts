@@ -1,3 +1,4 @@
+import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
@@ -71,15 +72,8 @@ export class WorkloadManager implements AsyncDisposable {
   /** Adopts running workloads and begins to handle containerd's events. Resolves after the first reconciliation with containerd. */
   async start(signal: AbortSignal): Promise<void> {
     const ready = Promise.withResolvers<void>();
-    const onAbort = () => ready.reject(signal.reason);
-    signal.addEventListener("abort", onAbort, { once: true });
     this.#supervising = this.#supervisor.run(ready.resolve);
-    try {
-      signal.throwIfAborted();
-      await ready.promise;
-    } finally {
-      signal.removeEventListener("abort", onAbort);
-    }
+    await untilAborted(ready.promise, signal);
   }
 
   /**

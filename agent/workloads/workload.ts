@@ -5,6 +5,7 @@ import type {
   WorkloadProof,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerInfo } from "../../runtime/engine.ts";
+import type { WorkloadChange } from "../cluster/core/workload_change.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
@@ -19,24 +20,7 @@ export interface WorkloadEvent {
   id: string;
   /** The workload's name as shown in events; see `eventName`. */
   name?: string;
-  type:
-    | "spawned"
-    | "started"
-    | "exited"
-    | "oom-killed"
-    | "restart-scheduled"
-    | "disk-nearly-full"
-    | "connections-dropped"
-    | "completed"
-    | "failed"
-    | "stopped"
-    | "healthy"
-    | "unhealthy"
-    | "backed-up"
-    | "backup-failed"
-    | "sleeping"
-    | "woken"
-    | "wake-failed";
+  type: WorkloadChange["type"] | "exited" | "oom-killed" | "disk-nearly-full" | "connections-dropped";
   /** Human-readable description of the event. */
   detail: string;
 }

@@ -213,8 +213,7 @@ export class Refusals {
    * only added to the count of similar refusals.
    */
   add(nowMs: number, refused: NewEntry): NewEntry | undefined {
-    const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
-    this.#clients.set(refused.who, periods);
+    const periods = this.#clients.getOrInsert(refused.who, new Map<string, Period>());
     const hasCapacity = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
     // Repeated refusals are normally summarized in one audit entry per client and kind of call, with a limit
     // on the number of kinds. Beyond that limit, a refused call that names its target gets its own entry,

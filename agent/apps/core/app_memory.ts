@@ -90,9 +90,7 @@ export class AppMemory {
    */
   first(observation: string, value: number): number {
     this.#seen.add(observation);
-    const first = this.#first.get(observation) ?? value;
-    this.#first.set(observation, first);
-    return first;
+    return this.#first.getOrInsert(observation, value);
   }
 
   /** Returns for how long the named condition has been true without interruption, in milliseconds. */

@@ -183,8 +183,7 @@ export class AppsCore {
       this.#memories.delete(application);
       return [];
     }
-    const memory = this.#memories.get(application) ?? new AppMemory();
-    this.#memories.set(application, memory);
+    const memory = this.#memories.getOrInsertComputed(application, () => new AppMemory());
     memory.begin();
     const steps = this.#steps(application, { memory, nowMs });
     const isPaced = steps.some(isAdditionalStart) && view.liveNodes().length > FEW_NODES;

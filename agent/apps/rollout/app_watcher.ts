@@ -1,3 +1,4 @@
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
@@ -79,15 +80,10 @@ export class AppWatcher {
     { signal, timeoutMs }: { signal: AbortSignal; timeoutMs: number },
   ): Promise<void> {
     const { promise, resolve } = Promise.withResolvers<void>();
-    const waiting = this.#waiting.get(application) ?? new Set();
-    this.#waiting.set(application, waiting.add(resolve));
+    const waiting = this.#waiting.getOrInsert(application, new Set()).add(resolve);
     const timer = setTimeout(resolve, timeoutMs);
-    const onAbort = () => resolve();
-    signal.addEventListener("abort", onAbort);
-    if (signal.aborted) resolve();
-    await promise;
+    await untilAborted(promise, signal).catch(() => {});
     clearTimeout(timer);
-    signal.removeEventListener("abort", onAbort);
     waiting.delete(resolve);
     if (waiting.size === 0 && this.#waiting.get(application) === waiting) this.#waiting.delete(application);
   }

@@ -104,8 +104,7 @@ export class StoredCopies implements AsyncDisposable {
 
   async #poll(application: string): Promise<void> {
     const { store } = this.#options;
-    const watch = this.#watches.get(application) ?? new EditWatch();
-    this.#watches.set(application, watch);
+    const watch = this.#watches.getOrInsertComputed(application, () => new EditWatch());
     if (!watch.tick()) return;
     const look = async () => {
       const paths = this.#pathsOf(application);

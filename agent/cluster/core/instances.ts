@@ -418,9 +418,7 @@ export class ReplicaIndex {
     if (after === undefined) return;
     this.#changed.add(after);
     this.#applications.set(id, after);
-    const ids = this.#ids.get(after);
-    if (ids === undefined) this.#ids.set(after, new Set([id]));
-    else ids.add(id);
+    this.#ids.getOrInsertComputed(after, () => new Set()).add(id);
   }
 
   /** Returns the workload ids of an application's replicas. */

@@ -83,9 +83,7 @@ export class NameWatch {
     }
     if (now === undefined) return void this.#nameOf.delete(id);
     this.#nameOf.set(id, now);
-    const ids = this.#idsOf.get(now);
-    if (ids === undefined) this.#idsOf.set(now, new Set([id]));
-    else ids.add(id);
+    this.#idsOf.getOrInsertComputed(now, () => new Set()).add(id);
   }
 
   #judge(name: string, nowMs: number): void {

@@ -65,11 +65,10 @@ export class ClusterView {
     const byNode = new Map<string, WorkloadState[]>();
     for (const { nodeId, nodeName, isLive, isSelf, workload: published, impairment } of this.#core.list()) {
       const workload = this.#options.labels.open(published);
-      const workloads = byNode.get(nodeId) ?? [];
+      const workloads = byNode.getOrInsert(nodeId, []);
       const proof = isSelf ? this.#options.ownProof(workload.id) : undefined;
       const shown = proof === undefined ? workload : create(WorkloadStateSchema, { ...workload, proof });
       workloads.push(isLive ? { ...shown, ...impairment } : unreachable(workload, nodeName));
-      byNode.set(nodeId, workloads);
     }
     const states = this.#core.nodes().flatMap(({ id, name, header, member }) => {
       const workloads = byNode.get(id) ?? [];

@@ -70,12 +70,10 @@ export class SealedLabels {
   seal(state: WorkloadState, request: VmSpawnRequest): WorkloadState {
     const env = request.isListed && !request.replica ? envEntries(routingVariables(request.env)) : [];
     if (!this.#isSealing || Object.keys(request.labels).length + env.length === 0) return state;
-    let sealedLabels = this.#sealed.get(request);
-    if (sealedLabels === undefined) {
+    const sealedLabels = this.#sealed.getOrInsertComputed(request, () => {
       const content = toBinary(VmSpawnRequestSchema, fittingLabels({ ...request, env }));
-      sealedLabels = new Uint8Array(sealMessage(content, { keys: this.#options.keys, context: CONTEXT }));
-      this.#sealed.set(request, sealedLabels);
-    }
+      return new Uint8Array(sealMessage(content, { keys: this.#options.keys, context: CONTEXT }));
+    });
     // `isListed` is sealed too, so that no Docker socket lists the workload without the labels that protect it.
     const sourceRequest = { ...state.sourceRequest!, labels: {}, isListed: false };
     return { ...state, sourceRequest, sealedLabels, requestIsCut: true };

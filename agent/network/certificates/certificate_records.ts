@@ -1,5 +1,6 @@
 import { Buffer } from "node:buffer";
 import { createHash, createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
   type AcmeAccountRecord,
@@ -175,17 +176,9 @@ export class CertificateRecords {
    */
   async known(key: string, { counter, signal }: { counter: number; signal: AbortSignal }): Promise<void> {
     if ((this.#records.get(key)?.version.counter ?? 0) >= counter) return;
-    const { promise, resolve, reject } = Promise.withResolvers<void>();
-    const abort = () => reject(signal.reason);
+    const { promise, resolve } = Promise.withResolvers<void>();
     const stop = this.#records.listen(key, (record) => record.version.counter >= counter && resolve());
-    signal.addEventListener("abort", abort);
-    try {
-      signal.throwIfAborted();
-      await promise;
-    } finally {
-      stop();
-      signal.removeEventListener("abort", abort);
-    }
+    await untilAborted(promise, signal).finally(stop);
   }
 
   /**

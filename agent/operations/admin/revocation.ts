@@ -82,11 +82,7 @@ export class Revocation {
 
   constructor(options: RevocationOptions) {
     this.#options = options;
-    this.unconfirmed = new UnconfirmedRecords({
-      records: options.records,
-      enrolled: options.enrolled,
-      recordKinds: options.recordKinds,
-    });
+    this.unconfirmed = new UnconfirmedRecords(options);
   }
 
   /**

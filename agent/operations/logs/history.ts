@@ -144,9 +144,8 @@ export class History {
    */
   async *#lines(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
     if (this.#failed.has(log)) return;
-    const node = this.#nodes.get(log.nodeId) ?? new AbortController();
+    const node = this.#nodes.getOrInsertComputed(log.nodeId, () => new AbortController());
     const { signal } = node;
-    this.#nodes.set(log.nodeId, node);
     const startTimer = () =>
       setTimeout(() => node.abort(new RuntimeError("timeout", "Cannot read a log in time")), NEXT_LINES_MS);
     let timer = startTimer();

@@ -137,8 +137,10 @@ export class ServiceMetrics implements AsyncDisposable {
 
   /** Notes a workload's current run, and counts its new restarts. */
   #follow({ id, spec, phase, container, record: { restarts } }: Workload): Counted {
-    const counted = this.#workloads.get(id) ?? { service: serviceOf(id, spec), restarts };
-    this.#workloads.set(id, counted);
+    const counted = this.#workloads.getOrInsertComputed(
+      id,
+      () => ({ service: serviceOf(id, spec), restarts }),
+    );
     // A suspended microVM keeps its process and its CPU time.
     const hasProcess = phase === "running" || container?.status === "suspended";
     if (hasProcess && container !== undefined && container.pid !== counted.pid) {
@@ -160,8 +162,7 @@ export class ServiceMetrics implements AsyncDisposable {
   #totalsOf(service: string): ServiceTotals {
     const isListed = this.#totals.has(service) || this.#totals.size < MAX_SERVICES;
     const key = isListed ? service : OTHER_SERVICES;
-    const totals = this.#totals.get(key) ?? { cpuUs: 0, memoryBytes: 0, restarts: 0 };
-    this.#totals.set(key, totals);
+    const totals = this.#totals.getOrInsert(key, { cpuUs: 0, memoryBytes: 0, restarts: 0 });
     this.#seen.add(key);
     return totals;
   }

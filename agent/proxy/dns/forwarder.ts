@@ -100,9 +100,8 @@ export class Forwarder {
     const askedMs = performance.now();
     const canceled = new AbortController();
     const cancel = () => canceled.abort();
-    const silentSinceMs = this.#silent.get(key) ?? askedMs;
+    const silentSinceMs = this.#silent.getOrInsert(key, askedMs);
     const exchange: Exchange = { key, askedMs, silentSinceMs, isPending: true, cancel };
-    this.#silent.set(key, silentSinceMs);
     if (this.#silent.size > MAX_SILENT_SERVERS) this.#silent.delete(this.#silent.keys().next().value!);
     const run = async () => {
       using scope = new AbortScope([this.#signal, canceled.signal], { timeoutMs: RESPONSE_MS });

@@ -76,8 +76,7 @@ export class HopSessions {
    */
   async open(upstream: PeerUpstream, signal: AbortSignal): Promise<MuxStream> {
     const key = keyOfPeer(upstream);
-    let peer = this.#peers.get(key);
-    if (!peer) this.#peers.set(key, peer = new Peer(upstream, this.options, this.#shared));
+    const peer = this.#peers.getOrInsertComputed(key, () => new Peer(upstream, this.options, this.#shared));
     return await peer.open(signal);
   }
 

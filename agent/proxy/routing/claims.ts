@@ -29,8 +29,7 @@ export class Claims<Claim, Result> {
    */
   add(name: string, claim: Claim): () => void {
     const key = name.toLowerCase();
-    const claims = this.#claims.get(key) ?? [];
-    this.#claims.set(key, claims);
+    const claims = this.#claims.getOrInsert(key, []);
     claims.push(claim);
     this.#unsettled.add(key);
     return () => {

@@ -224,9 +224,7 @@ export class RouteTable {
   }
 
   #port({ hostPort }: Destination): PortRoutes {
-    let port = this.#ports.get(hostPort);
-    if (!port) this.#ports.set(hostPort, port = new PortRoutes());
-    return port;
+    return this.#ports.getOrInsertComputed(hostPort, () => new PortRoutes());
   }
 
   /**

@@ -34,9 +34,7 @@ export class WaitingRequests {
 
   queueOf({ hostPort, workload }: Retry): Queue {
     const key = `${hostPort} ${workload}`;
-    let queue = this.#queues.get(key);
-    if (queue === undefined) this.#queues.set(key, queue = new Queue(() => this.#queues.delete(key)));
-    return queue;
+    return this.#queues.getOrInsertComputed(key, () => new Queue(() => this.#queues.delete(key)));
   }
 }
 

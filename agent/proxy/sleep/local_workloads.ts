@@ -124,11 +124,7 @@ export class LocalWorkloads {
    */
   of(address: string): LocalWorkload {
     const current = this.#currentOf(address);
-    let workload = this.#workloads.get(current);
-    if (workload === undefined) {
-      this.#workloads.set(current, workload = new LocalWorkload(this.options.now()));
-    }
-    return workload;
+    return this.#workloads.getOrInsertComputed(current, () => new LocalWorkload(this.options.now()));
   }
 
   #currentOf(address: string): string {

@@ -49,60 +49,16 @@ export interface SchedulesOptions extends
 
 /** Starts the scheduler, which spawns workloads when their schedules are due, and opens the service that creates schedules. */
 export function openSchedules(options: SchedulesOptions): Feature & { scheduler: Scheduler } {
-  const {
-    config,
-    nodeId,
-    schedules,
-    runVotes,
-    network,
-    spawn,
-    stop,
-    lockName,
-    pinIfPrivileged,
-    checkSharing,
-    workloadSecrets,
-    scheduleClock,
-    log,
-  } = options;
+  const { config, runVotes, scheduleClock } = options;
   const { core, events, recordSync, signal, afterLeave } = options.cluster;
-  const electors = new Electors({
-    nodeId,
-    config: config.cluster,
-    core,
-    network,
-    runVotes,
-    scheduleClock,
-    log,
-  });
+  const electors = new Electors({ ...options, config: config.cluster, core });
   const scheduler = afterLeave.use(
-    new Scheduler({
-      nodeId,
-      nodeName: config.nodeName,
-      schedules,
-      electors,
-      recordSync,
-      core,
-      spawn,
-      stop,
-      events,
-      scheduleClock,
-      signal,
-      log,
-    }),
+    new Scheduler({ ...options, nodeName: config.nodeName, electors, recordSync, core, events, signal }),
   );
   return {
     scheduler,
     clientApis: [clientApi(ScheduleService, {
-      methods: scheduleService({
-        schedules,
-        core,
-        lockName,
-        pinIfPrivileged,
-        checkSharing,
-        scheduleClock,
-        workloadSecrets,
-        newId,
-      }),
+      methods: scheduleService({ ...options, core, newId }),
       access: {
         // Tokens with a limited scope may not create schedules, because the scope is not checked when a
         // scheduled run starts.

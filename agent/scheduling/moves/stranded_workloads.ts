@@ -84,8 +84,7 @@ export class StrandedWorkloads implements AsyncDisposable {
       );
       for (const [key, { step }] of this.#cases) if (!groups.has(key) && !step) this.#cases.delete(key);
       for (const [key, members] of groups) {
-        const known = this.#cases.get(key) ?? { sinceMs: performance.now() };
-        this.#cases.set(key, known);
+        const known = this.#cases.getOrInsert(key, { sinceMs: performance.now() });
         known.step ??= this.#rescueGroup(members, known).catch((error) => {
           const reason = reasonOf(error);
           if (reason === known.reason || signal.aborted) return;

@@ -201,9 +201,7 @@ export class PolicyNodes {
 
   #placedOf(published: WorkloadState): PlacedWorkload {
     const workload = this.#options.labels.open(published);
-    let placed = this.#placed.get(workload);
-    if (placed === undefined) this.#placed.set(workload, placed = placedState(workload));
-    return placed;
+    return this.#placed.getOrInsertComputed(workload, () => placedState(workload));
   }
 }
 

@@ -53,8 +53,7 @@ export class ImagePlatforms {
     const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);
     if (new Set(architectures).size < 2) return;
     const key = `${image.imageRef} ${image.imageDigest}`;
-    const result = this.#results.get(key) ?? { untilMs: 0 };
-    this.#results.set(key, result);
+    const result = this.#results.getOrInsert(key, { untilMs: 0 });
     if (this.#results.size > MAX_RESULTS) this.#results.delete(this.#results.keys().next().value!);
     if (performance.now() >= result.untilMs) result.ready = briefly(this.#lookUp(image, result));
     await result.ready;

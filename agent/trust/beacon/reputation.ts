@@ -170,9 +170,7 @@ export class Reputation {
         known.add(nodeId);
         const seen = Math.min(weight, MAX_EVIDENCE);
         const counts = trust * MAX_WEIGHT_PER_PEER * seen / (seen + START_WEIGHT);
-        const list = said.get(nodeId) ?? [];
-        list.push({ score: score / 1_000, weight: counts });
-        said.set(nodeId, list);
+        said.getOrInsert(nodeId, []).push({ score: score / 1_000, weight: counts });
       }
     }
     const peerOpinions = new Map<string, PeerOpinion>();

@@ -291,14 +291,11 @@ function compileSelector(
   if (image !== undefined) {
     const matches = imagePattern(image);
     const known = new Map<string, boolean>();
-    tests.push((workload) => {
-      let isMatch = known.get(workload.image);
-      if (isMatch === undefined) {
-        const parsed = parseImageName(workload.image);
-        known.set(workload.image, isMatch = parsed !== undefined && matches(parsed));
-      }
-      return isMatch;
-    });
+    const isMatch = (image: string) => {
+      const parsed = parseImageName(image);
+      return parsed !== undefined && matches(parsed);
+    };
+    tests.push((workload) => known.getOrInsertComputed(workload.image, isMatch));
   }
   for (const [key, pattern] of Object.entries(labels ?? {})) {
     const matches = glob(pattern);

@@ -279,8 +279,7 @@ export class ProofRecorder implements AsyncDisposable {
    */
   async #note(proofEvent: ProofEvent, after?: Promise<void>): Promise<void> {
     const { id, kind } = proofEvent;
-    const tracked = this.#tracked.get(id) ?? {};
-    this.#tracked.set(id, tracked);
+    const tracked = this.#tracked.getOrInsert(id, {});
     try {
       await this.#queue.run(id, async () => {
         await after;

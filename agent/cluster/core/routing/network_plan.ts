@@ -9,16 +9,20 @@ export type { MemberInstance, NetworkMember };
 
 type PlannedMember = Omit<NetworkMember, "role">;
 
+interface NetworkPlanOptions {
+  selfId: string;
+  instances: InstanceIndex;
+  serving: Serving;
+  unavailability?: UnavailabilityView;
+}
+
 /**
  * Indexes the workloads of all nodes by private network. {@linkcode update} re-evaluates only the workloads
  * marked with {@linkcode touch}. Networks without a member on this node are only indexed, and cause no
  * further work.
  */
 export class NetworkPlan {
-  readonly #selfId: string;
-  readonly #instances: InstanceIndex;
-  readonly #serving: Serving;
-  readonly #unavailability?: UnavailabilityView;
+  readonly #options: NetworkPlanOptions;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
   /** For each private network, its workloads that have an instance on this node. */
@@ -31,18 +35,8 @@ export class NetworkPlan {
   readonly #touched = new Set<string>();
   #isChanged = false;
 
-  constructor(
-    options: {
-      selfId: string;
-      instances: InstanceIndex;
-      serving: Serving;
-      unavailability?: UnavailabilityView;
-    },
-  ) {
-    this.#unavailability = options.unavailability;
-    this.#selfId = options.selfId;
-    this.#instances = options.instances;
-    this.#serving = options.serving;
+  constructor(options: NetworkPlanOptions) {
+    this.#options = options;
   }
 
   /**
@@ -96,14 +90,14 @@ export class NetworkPlan {
   }
 
   #roleOf(member: PlannedMember): NetworkMember["role"] {
-    if (this.#serving.hasEnded(member.application, member)) return "removed";
-    if (this.#serving.isWithheld(member.application)) return "withheld";
-    return this.#serving.has(member.application, member.id) ? "selected" : "standby";
+    if (this.#options.serving.hasEnded(member.application, member)) return "removed";
+    if (this.#options.serving.isWithheld(member.application)) return "withheld";
+    return this.#options.serving.has(member.application, member.id) ? "selected" : "standby";
   }
 
   #add(member: PlannedMember): void {
     this.#members.set(member.id, member);
-    const isLocal = member.copies.some(({ nodeId }) => nodeId === this.#selfId);
+    const isLocal = member.copies.some(({ nodeId }) => nodeId === this.#options.selfId);
     for (const network of member.networks) {
       for (const index of isLocal ? [this.#byNetwork, this.#local] : [this.#byNetwork]) {
         index.set(network, (index.get(network) ?? new Set<PlannedMember>()).add(member));
@@ -124,9 +118,10 @@ export class NetworkPlan {
   }
 
   #plan(id: string): PlannedMember | undefined {
-    const instances = this.#instances.ranked(this.#instances.of(id));
-    const state = (this.#instances.live(id)[0] ?? instances[0] ?? this.#unavailability?.lastServed(id))
-      ?.state;
+    const instances = this.#options.instances.ranked(this.#options.instances.of(id));
+    const state =
+      (this.#options.instances.live(id)[0] ?? instances[0] ?? this.#options.unavailability?.lastServed(id))
+        ?.state;
     const request = state?.sourceRequest;
     if (request === undefined || request.networks.length === 0) return undefined;
     const { name, networks, replica } = request;
@@ -142,9 +137,14 @@ export class NetworkPlan {
       owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
       slot,
       createdAtMs: Number(state.createdAtMs),
-      ...(this.#unavailability?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
+      ...(this.#options.unavailability?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
       copies: instances.map(({ nodeId, state }) => (
-        { nodeId, address: state.address, status: statusOf(state), isLive: this.#instances.isLive(nodeId) }
+        {
+          nodeId,
+          address: state.address,
+          status: statusOf(state),
+          isLive: this.#options.instances.isLive(nodeId),
+        }
       )),
     };
   }

@@ -117,6 +117,20 @@ export interface PlannedGroup extends ServicePlan {
 const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
+interface RoutePlanOptions {
+  selfId: string;
+  instances: InstanceIndex;
+  serving: Serving;
+  unavailability?: UnavailabilityView;
+  /**
+   * Returns the instance of a workload that still receives requests although the agent on its node is
+   * down, if there is one.
+   */
+  unattended?: (id: string) => Instance | undefined;
+  presumed?: (id: string) => Instance | undefined;
+  onInvalid?: (id: string, error: unknown) => void;
+}
+
 /**
  * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on
  * live nodes or, if there are none, the unhealthy instances. The local instance comes first.
@@ -125,13 +139,7 @@ const NOTHING: Plan = { routes: [], outages: [], published: [] };
  * into independent route groups: one per application, and one per standalone workload.
  */
 export class RoutePlan {
-  readonly #selfId: string;
-  readonly #instances: InstanceIndex;
-  readonly #serving: Serving;
-  readonly #unavailability?: UnavailabilityView;
-  readonly #unattended?: (id: string) => Instance | undefined;
-  readonly #presumed?: (id: string) => Instance | undefined;
-  readonly #onInvalid?: (id: string, error: unknown) => void;
+  readonly #options: RoutePlanOptions;
   /** Ids of the workloads whose invalid routing settings have already been reported to `onInvalid`. */
   readonly #invalid = new Set<string>();
   readonly #plans = new Map<string, Plan>();
@@ -162,28 +170,8 @@ export class RoutePlan {
    * just after this agent has started. `onInvalid` is called once for each workload with invalid domains or
    * ports.
    */
-  constructor(
-    options: {
-      selfId: string;
-      instances: InstanceIndex;
-      serving: Serving;
-      unavailability?: UnavailabilityView;
-      /**
-       * Returns the instance of a workload that still receives requests although the agent on its node is
-       * down, if there is one.
-       */
-      unattended?: (id: string) => Instance | undefined;
-      presumed?: (id: string) => Instance | undefined;
-      onInvalid?: (id: string, error: unknown) => void;
-    },
-  ) {
-    this.#unavailability = options.unavailability;
-    this.#unattended = options.unattended;
-    this.#presumed = options.presumed;
-    this.#onInvalid = options.onInvalid;
-    this.#selfId = options.selfId;
-    this.#instances = options.instances;
-    this.#serving = options.serving;
+  constructor(options: RoutePlanOptions) {
+    this.#options = options;
   }
 
   /** Marks a workload for re-evaluation after a change of its instances or their nodes. */
@@ -282,7 +270,7 @@ export class RoutePlan {
     return group.planned = {
       routes: plans.flatMap(({ routes }) => routes),
       outages: plans.flatMap(({ outages }) => outages),
-      ...planServices(plans.flatMap(({ replica }) => replica ?? []), this.#serving),
+      ...planServices(plans.flatMap(({ replica }) => replica ?? []), this.#options.serving),
     };
   }
 
@@ -293,7 +281,7 @@ export class RoutePlan {
 
   /** Reports whether a replica of an application receives requests; see {@linkcode Serving.has}. */
   isServing(application: string, id: string): boolean {
-    return this.#serving.has(application, id);
+    return this.#options.serving.has(application, id);
   }
 
   /**
@@ -334,15 +322,17 @@ export class RoutePlan {
   }
 
   #plan(id: string): Plan {
-    const live = this.#instances.live(id);
+    const live = this.#options.instances.live(id);
     const serving = live.filter(({ state }) => isServing(state));
     const running = serving.length > 0 ? serving : live.filter(({ state }) => isRoutable(state));
     if (running.length > 0) return this.#route(id, running);
-    const unattended = this.#unattended?.(id);
+    const unattended = this.#options.unattended?.(id);
     if (unattended !== undefined) return this.#route(id, [unattended]);
     const best = live[0] ??
-      this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
-      this.#presumed?.(id) ?? asReplaced(this.#unavailability?.lastServed(id));
+      this.#options.instances.ranked(
+        this.#options.instances.of(id).filter(({ state }) => state.status !== "stopping"),
+      )[0] ??
+      this.#options.presumed?.(id) ?? asReplaced(this.#options.unavailability?.lastServed(id));
     if (best === undefined) this.#invalid.delete(id);
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
@@ -351,7 +341,7 @@ export class RoutePlan {
       status,
       health,
       isReachable: live.length > 0 || status === "stopping",
-      isSwitching: this.#unavailability?.availabilityOf(id) === "switching",
+      isSwitching: this.#options.unavailability?.availabilityOf(id) === "switching",
       exitCode,
       restartAtMs: Number(restartAtMs),
     }));
@@ -367,13 +357,13 @@ export class RoutePlan {
   }
 
   #route(id: string, running: readonly Instance[]): Plan {
-    const local = running.findIndex(({ nodeId }) => nodeId === this.#selfId);
+    const local = running.findIndex(({ nodeId }) => nodeId === this.#options.selfId);
     const ordered = local > 0 ? [running[local], ...running.toSpliced(local, 1)] : running;
     const { sourceRequest, createdAtMs } = ordered[0].state;
     if (sourceRequest === undefined) return NOTHING;
     publishedDomains(sourceRequest, (error) => this.#report(id, error));
     const targets = ordered.map(({ nodeId }): RouteTarget => {
-      return nodeId === this.#selfId ? LOCAL : { kind: "node", nodeId };
+      return nodeId === this.#options.selfId ? LOCAL : { kind: "node", nodeId };
     });
     const [target, ...fallbacks] = targets;
     const { responseTimeoutMs, idleTimeoutMs, http2Ports } = sourceRequest;
@@ -398,7 +388,7 @@ export class RoutePlan {
    * so other replicas should get the requests.
    */
   #awaitsAgent({ nodeId, state }: Instance): boolean {
-    return state.status === "sleeping" && !this.#instances.isLive(nodeId);
+    return state.status === "sleeping" && !this.#options.instances.isLive(nodeId);
   }
 
   /**
@@ -417,7 +407,7 @@ export class RoutePlan {
         nodeId,
         address,
         canSleep,
-        isLocal: nodeId === this.#selfId,
+        isLocal: nodeId === this.#options.selfId,
       }))
       .filter(({ address, isLocal }) => isLocal || isIPv4(address));
     try {
@@ -435,11 +425,11 @@ export class RoutePlan {
   }
 
   #isAwaited(id: string): boolean {
-    return (this.#unavailability?.availabilityOf(id) ?? "down") !== "down";
+    return (this.#options.unavailability?.availabilityOf(id) ?? "down") !== "down";
   }
 
   #report(id: string, error: unknown): void {
-    if (!this.#invalid.has(id)) this.#onInvalid?.(id, error);
+    if (!this.#invalid.has(id)) this.#options.onInvalid?.(id, error);
     this.#invalid.add(id);
   }
 }
