@@ -397,6 +397,22 @@ Deno.test('code takes the parts of an error from its fields, and does not search
   assert.deepEqual(found.map(({ path }) => path), ["runtime/lib/errors.ts"]);
 });
 
+Deno.test("code does not search the texts of notes, states and findings for words", () => {
+  const text = String.raw`\b(what|note|detail|remedy|claim|warning|event\.value|\w*[pP]roblem)`;
+  const words = String.raw`(["'\x60][^"'\x60]*([a-z]{2} | [a-z]{2})|\x60"\$|/[^/]*[a-z)]{2} )`;
+  const search = new RegExp(
+    String
+      .raw`${text}(\.(includes|startsWith|endsWith|indexOf|match|matchAll|replace|split)\(| [!=]== )${words}` +
+      String.raw`|[a-z]{2} [^/\n]*/\w*\.(test|exec)\(${text}\)`,
+  );
+  const found = code.filter(({ text }) => search.test(withoutComments(text)));
+  assert.deepEqual(found.map(({ path }) => path).sort(), [
+    "agent/cluster/state/shared_events.ts", // notes that a node of 0.5.0 sends
+    "agent/operations/history/core/past_events.ts", // notes that 0.5.0 has stored
+    "cli/commands/monitoring/events.ts", // searches for the names that the user gives
+  ]);
+});
+
 Deno.test("commands read the files of a project only through openPath", () => {
   const ways = [
     /\bDeno\.(open|copyFile)|\.read(Text)?File(Sync)?\b|\} = Deno;|\bopenWithoutLinks\b/,

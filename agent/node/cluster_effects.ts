@@ -136,9 +136,9 @@ export class ClusterEffects {
       case "refused":
         return this.#options.beacon.refused(effect);
       case "note": {
-        const { nodeId, text, privateReason, isShared } = effect;
+        const { nodeId, text, privateReason } = effect;
         log.info("cluster", { node: view.nodeName(nodeId), note: joinNote(text, privateReason) });
-        return events.emit(view.nodeName(nodeId), { case: "note", value: text }, { privateReason, isShared });
+        return events.emit(view.nodeName(nodeId), { case: "note", value: text }, effect);
       }
     }
   };

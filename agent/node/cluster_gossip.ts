@@ -166,7 +166,8 @@ function followGossip(
       writer: record.version.writer,
       reason,
     });
-    if (text !== "") events.emit(membership.self.name, { case: "note", value: text });
+    const subject = record.key.match(/^app\/(.+)/)?.[1];
+    if (text !== "") events.emit(membership.self.name, { case: "note", value: text }, { subject });
   };
   network.instances.onRefused = () => members.suspectClone();
   network.instances.onClone = ({ nodeId, host }) => {

@@ -10,7 +10,7 @@ import {
 } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
-import { AGENT_ERROR_HEADER, ERROR_TAG_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
+import { errorHeaders, tagOf } from "../../runtime/lib/error_tags.ts";
 import { scopeOf } from "./principal.ts";
 import { ErrorPartsSchema } from "../../proto/gen/hypercore/v1/error_pb.ts";
 
@@ -46,13 +46,11 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
     ]);
   }
   if (error instanceof RuntimeError) {
-    const tag = tagOf(error);
     const { message, action, reason, field, value } = error;
     const details = action === undefined || message.length > MAX_DETAILED_LENGTH
       ? []
       : [{ desc: ErrorPartsSchema, value: { action, reason, field, value } }];
-    const headers = { [AGENT_ERROR_HEADER]: "1", ...tag && { [ERROR_TAG_HEADER]: tag } };
-    return new ConnectError(message, CODES[error.code], headers, details);
+    return new ConnectError(message, CODES[error.code], errorHeaders(error), details);
   }
   // Match by name, because Node's streams throw an AbortError that is not a DOMException.
   if (error instanceof Error && error.name === "AbortError") {

@@ -133,9 +133,10 @@ export function openScheduling(
     log,
     takeovers,
   }));
-  const note = (text: string, privateReason?: string) => {
+  const note = (text: string, subject: string, privateReason?: string) => {
     log.info("moves", { note: text, reason: privateReason });
-    cluster.events.emit(config.nodeName, { case: "note", value: text }, { privateReason, isShared: true });
+    const event = { case: "note", value: text } as const;
+    cluster.events.emit(config.nodeName, event, { subject, privateReason, isShared: true });
   };
   const failback = stack.add(openFailback({
     nodeId: identity.nodeId,

@@ -48,7 +48,20 @@ export function redactSpec(
   return { ...spec, process: { ...process, args: shown, env: env.map(redactEntry) } };
 }
 
-/** Removes the output and the query string of a failed health check from a text, because both can contain secrets. */
+/** Returns the reason for a check whose command has failed. */
+export function commandFailure(exitCode: number, output: string): string {
+  return output === "" ? `exit code ${exitCode}` : `exit code ${exitCode}: ${output}`;
+}
+
+/** Returns the reason for a check whose request has failed. */
+export function requestFailure(path: string, reason: string): string {
+  return `GET ${path}: ${reason}`;
+}
+
+/**
+ * Removes the output and the query string of a failed health check from a text, because both can contain secrets. Nodes of
+ * 0.5.0 write the two forms above too, so a new form needs a further pattern.
+ */
 export function withoutCheckOutput(text: string): string {
   return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2");
 }

@@ -49,6 +49,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     backupAtMs: BigInt(workload.backup?.atMs ?? 0),
     backupProblem: workload.backup?.problem,
     backupReasonOffset: workload.backup?.reasonOffset,
+    backupProblemNodes: workload.backup?.nodes,
     restartAtMs: BigInt(phase === "backing-off" ? workload.restartAtMs ?? 0 : 0),
   });
 }

@@ -260,11 +260,11 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Records the result of a workload's backup. Emits an event when backups fail for a new reason, and when they succeed again. */
-  backedUp(id: string, { atMs, problem, reasonOffset }: WorkloadBackup): void {
+  backedUp(id: string, { atMs, problem, reasonOffset, nodes }: WorkloadBackup): void {
     const workload = this.find(id);
     if (workload?.spec.backup === undefined) return;
     const before = workload.backup;
-    workload.setBackup({ atMs: atMs ?? before?.atMs, problem, reasonOffset });
+    workload.setBackup({ atMs: atMs ?? before?.atMs, problem, reasonOffset, nodes });
     if (problem !== "" && problem !== before?.problem) this.#context.emit("backup-failed", id, problem);
     if (problem === "" && before?.problem) {
       this.#context.emit("backed-up", id, "backups of its volumes succeed again");

@@ -40,6 +40,8 @@ export interface WorkloadBackup {
   problem: string;
   /** Where in `problem` the reason begins, after the action that has failed. */
   reasonOffset?: number;
+  /** Names of the nodes whose failure or refusal has caused `problem`. */
+  nodes?: string[];
 }
 
 /** Why a node has evicted a workload: it cannot serve the workload, and asks other nodes to take it over. */

@@ -25,6 +25,8 @@ const MAX_SUBJECTS = 8;
 export interface Note {
   kind: NoteKind;
   text: string;
+  /** The text without the figures that change by themselves. A deploy shows a note with the same gist only once. */
+  gist?: string;
   merging?: Merging;
   /** Whether the note is omitted when the cluster has only one node. */
   isForClusters?: boolean;

@@ -13,6 +13,9 @@ export const ERROR_TAG_HEADER = "hypercore-error-tag";
 /** Name of the header that marks an error as the agent's answer, as opposed to a failure of the connection. */
 export const AGENT_ERROR_HEADER = "hypercore-agent-error";
 
+/** Name of the header that carries {@linkcode nodesOf} a failed call, as the keys of a query string. */
+const NODES_HEADER = "hypercore-error-nodes";
+
 const TAGS = [
   /** An image exists only for other CPU architectures. */
   "other-platform",
@@ -52,6 +55,8 @@ export type ErrorTag = typeof TAGS[number];
 /** An error that may carry a tag, which identifies the exact cause. */
 export interface Tagged {
   readonly tag?: ErrorTag;
+  /** Names of the other nodes that have failed, refused or not answered. */
+  readonly nodes?: readonly string[];
 }
 
 /**
@@ -64,4 +69,24 @@ export function tagOf(error: unknown): ErrorTag | undefined {
     if (TAGS.includes(tag as ErrorTag)) return tag as ErrorTag;
   }
   return undefined;
+}
+
+/** Returns the `nodes` of an error and of its causes, including those that another agent has sent. */
+export function nodesOf(error: unknown): string[] {
+  if (!(error instanceof Error)) return [];
+  const own = error instanceof ConnectError
+    ? new URLSearchParams(error.metadata.get(NODES_HEADER) ?? "").keys()
+    : (error as Tagged).nodes ?? [];
+  return [...new Set([...own, ...nodesOf(error.cause)])];
+}
+
+/** Returns the headers with which an agent sends an error. */
+export function errorHeaders(error: Error): Record<string, string> {
+  const tag = tagOf(error);
+  const nodes = nodesOf(error).map(encodeURIComponent).join("&");
+  return {
+    [AGENT_ERROR_HEADER]: "1",
+    ...tag && { [ERROR_TAG_HEADER]: tag },
+    ...nodes && { [NODES_HEADER]: nodes },
+  };
 }

@@ -33,6 +33,7 @@ export interface ErrorParts {
 export class RuntimeError extends Error implements ErrorParts, Tagged {
   override readonly name = "RuntimeError";
   declare readonly tag?: ErrorTag;
+  declare readonly nodes?: readonly string[];
   declare readonly action?: string;
   declare readonly reason: string;
   declare readonly field?: string;
@@ -45,6 +46,7 @@ export class RuntimeError extends Error implements ErrorParts, Tagged {
     if (action !== undefined) this.action = action;
     if (field !== undefined) Object.assign(this, { field, value });
     if (options?.tag !== undefined) this.tag = options.tag;
+    if (options?.nodes !== undefined) this.nodes = options.nodes;
   }
 }
 

@@ -88,8 +88,9 @@ Deno.test("every node has the incidents and events, also a new one after their n
 
   await step(t, "a token with a scope gets only the past of its applications", async () => {
     const methods = other.running.methods(HistoryService);
-    const value = `Cannot reschedule workload "${id}": the host port "5432" belongs to other/db.1`;
-    other.running.cluster.events.emit(other.name, { case: "note", value }, { name: "shop" });
+    const value = `Cannot reschedule workload "${id}"`;
+    const privateReason = 'the host port "5432" belongs to other/db.1';
+    other.running.cluster.events.emit(other.name, { case: "note", value }, { name: "shop", privateReason });
     const seenBy = async (name: string) => {
       const principal = { name, role: "read" as const, scope: name },
         scope = tokenScope(principal, fake({}));

@@ -777,7 +777,9 @@ export class ClusterCore {
     this.#changeCount++;
     const fault = view.hasBadLink ? `counts as failed: ${conditionText(["network"])}` : "sends no heartbeats";
     const change = view.life === "live" ? "sends heartbeats again" : fault;
-    this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
+    const absence = view.life === "live" || view.hasBadLink ? undefined : "silent";
+    const text = `Node "${view.member.name}" ${change}`;
+    this.#context.emit({ kind: "note", nodeId: view.id, text, absence });
     this.#context.touch(view);
     this.#context.absent.changed([view]);
     this.#rankingChanged();

@@ -154,7 +154,14 @@ export type ClusterEffect =
    * Emits a message to the event stream and the log. `isShared` also sends it to other nodes, for facts that
    * only this node knows.
    */
-  | { kind: "note"; nodeId: string; text: string; privateReason?: string; isShared?: true };
+  | {
+    kind: "note";
+    nodeId: string;
+    text: string;
+    privateReason?: string;
+    absence?: "failed" | "left" | "silent";
+    isShared?: true;
+  };
 
 /** A TCP probe of the port on which a node's proxy accepts requests from other nodes. */
 export interface ProxyProbe {

@@ -110,7 +110,8 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }
-      context.note(view.id, `Node "${member.name}" ${life === "left" ? "left" : "failed"}`);
+      const absence = life === "left" ? "left" : "failed";
+      context.emit({ kind: "note", nodeId: view.id, text: `Node "${member.name}" ${absence}`, absence });
     }
     if (
       isMoved || before === undefined || kindBefore !== view.kind ||

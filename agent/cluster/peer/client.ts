@@ -197,7 +197,9 @@ export class PeerClients implements AsyncDisposable {
     const idle = [...this.#sessions.values()].find(({ isBusy }) => !isBusy);
     if (idle === undefined) {
       const reason = `this node is already calling ${this.#limits.openPeers} other nodes, which is the limit`;
-      throw new RuntimeError("exhausted", `Cannot reach node "${this.#nameOf(nodeId)}": ${reason}`);
+      throw new RuntimeError("exhausted", `Cannot reach node "${this.#nameOf(nodeId)}": ${reason}`, {
+        nodes: [this.#nameOf(nodeId)],
+      });
     }
     this.#drop(idle, "it was idle");
   }

@@ -18,7 +18,8 @@ export interface FailedCall {
 
 /** Creates the error for an unreachable node. */
 export function unreachable(node: string, reason: string, options?: ErrorOptions): RuntimeError {
-  return new RuntimeError("unavailable", `Cannot reach node "${node}": ${reason}`, options);
+  const message = `Cannot reach node "${node}": ${reason}`;
+  return new RuntimeError("unavailable", message, { ...options, nodes: [node] });
 }
 
 /**
@@ -46,14 +47,14 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
   }
   if (failure.code === Code.DeadlineExceeded && !isTheirs) {
     const message = `Cannot ${verb} on node "${node}": it did not respond in time`;
-    return new RuntimeError("timeout", message, { cause: error });
+    return new RuntimeError("timeout", message, { cause: error, nodes: [node] });
   }
   const message = isWhole ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
   const [start] = failure.findDetails(ExecStartFailureSchema);
   if (start?.exitCode === 126 || start?.exitCode === 127) {
     return new ExecStartError(message, start.exitCode, { cause: error });
   }
-  return new RuntimeError(CODES[failure.code] ?? "failed", parts ?? message, { cause: error });
+  return new RuntimeError(CODES[failure.code] ?? "failed", parts ?? message, { cause: error, nodes: [node] });
 }
 
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { StatsService } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
+import { nodesOf } from "../../../runtime/lib/error_tags.ts";
 import { bareReason, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { toConnectError } from "../../rpc/errors.ts";
 import { invalid } from "../../spec/invalid.ts";
-import { errorOfCall } from "./errors.ts";
+import { errorOfCall, unreachable } from "./errors.ts";
 
 /** Returns the error that a caller gets if another node's handler throws `error`. */
 function received(error: RuntimeError): Promise<RuntimeError> {
@@ -30,6 +31,14 @@ Deno.test("the parts of an error reach the calling node", async () => {
     field: "user",
     value: "a: b",
   });
+});
+
+Deno.test("an error names the called node, and the nodes that this one could not reach", async () => {
+  const cause = unreachable("n3&é", "connection refused");
+  assert.deepEqual(nodesOf(await received(new RuntimeError("failed", "no backup", { cause }))), [
+    "n2",
+    "n3&é",
+  ]);
 });
 
 Deno.test("an error without parts, or too long to send them, keeps its code and its message", async () => {

@@ -23,6 +23,10 @@ export interface EventOptions {
    * what belongs to others, such as the owner of a port.
    */
   privateReason?: string;
+  /** The volume or application that a note is about. A token whose scope has it finds the note in the history. */
+  subject?: string;
+  /** Set if a note reports that its node has failed, has left, or sends no heartbeats. */
+  absence?: "failed" | "left" | "silent";
 }
 
 /**
@@ -80,7 +84,7 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
 
   /** Publishes an event. Workload ids in the text of a note are replaced with the workloads' names. */
   emit(node: string, event: ClusterEventInit["event"], options: EventOptions = {}): void {
-    const { name = "", privateReason = "" } = options;
+    const { name = "", privateReason = "", subject = "", absence = "" } = options;
     const message: ClusterEventInit = { atMs: BigInt(this.nowMs()), node, name, event };
     if (event?.case === "note") {
       message.name ||= event.value.match(WORKLOAD_ID)?.map((id) => this.nameOf(id)).find(Boolean) ?? "";
@@ -94,7 +98,7 @@ export class ClusterEvents extends EventFanout<ClusterEventInit> {
         })
       );
       message.event = { case: "note", value: joinNote(text, reason) };
-      message.publicLength = text.length;
+      Object.assign(message, { publicLength: text.length, subject, absence });
     }
     for (const listener of this.#listeners) listener(message, options);
     this.publish(message);

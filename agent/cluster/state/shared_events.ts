@@ -2,6 +2,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
 import { type ClusterEventInit, type ClusterEvents, splitNote } from "./cluster_events.ts";
 import { GOSSIP } from "../core/tags.ts";
@@ -52,22 +53,23 @@ export class SharedEvents {
     try {
       const content = unsealMessage(payload, { keys, context: CONTEXT });
       if (content === undefined) return;
-      const { node, name, event, publicLength } = fromBinary(ClusterEventSchema, content);
+      const { node, name, event, publicLength, subject } = fromBinary(ClusterEventSchema, content);
       if (event.case !== "note") return events.emit(node, event, { name });
       const { text, privateReason } = splitNote(event.value, publicLength);
-      events.emit(node, { case: "note", value: text }, { name, privateReason });
+      const about = publicLength === undefined ? subjectOfOldNote(event.value) : subject;
+      events.emit(node, { case: "note", value: text }, { name, privateReason, subject: about });
     } catch (error) {
       log.debug("ignoring a damaged event of another node", { reason: reasonOf(error) });
     }
   }
 
-  #send({ node, name = "", event, publicLength }: ClusterEventInit): void {
+  #send({ node, name = "", event, publicLength, subject }: ClusterEventInit): void {
     const { membership, keys, log } = this.#options;
     if (event?.case !== "member" && !this.#admit(name.split("/")[0])) return;
     if (event?.case === "note") event = { case: "note", value: event.value.slice(0, MAX_NOTE_LENGTH) };
     const content = toBinary(
       ClusterEventSchema,
-      create(ClusterEventSchema, { node, name, event, publicLength }),
+      create(ClusterEventSchema, { node, name, event, publicLength, subject }),
     );
     try {
       membership.notifyAgents(GOSSIP.event, sealMessage(content, { keys, context: CONTEXT }));
@@ -84,4 +86,11 @@ export class SharedEvents {
     sent.push({ atMs, owner });
     return true;
   }
+}
+
+/** Returns the only application that a note from a node of 0.5.0 mentions, because such a note has no subject. */
+function subjectOfOldNote(note: string): string | undefined {
+  const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
+  const [only, other] = new Set(quoted.map(([, name]) => ownerByName(name)));
+  return other === undefined ? only : undefined;
 }

@@ -1,5 +1,6 @@
 import type { Trouble as ProblemMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
-import { withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/repeats.ts";
+import { quotedNames, withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/repeats.ts";
+import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import { type Finding, identityOf } from "../check/core/finding.ts";
 import type { Assessment } from "../check/list/finding_list.ts";
 
@@ -91,7 +92,8 @@ function problemOf(finding: Finding): Problem {
   const remedy = commands.length > 0
     ? `run "hypercore check", which prints the commands that fix this`
     : finding.remedy;
-  const gist = withoutVolumes(withoutSubject(summary?.text ?? text, subject));
+  const volumes = quotedNames(text).filter((name) => isNamedAfter(subject.split("/")[0], name));
+  const gist = withoutVolumes(withoutSubject(summary?.text ?? text, subject), volumes);
   return {
     topic,
     subject,

@@ -14,7 +14,7 @@ import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { chooseSources, historyForPeers } from "./catch_up.ts";
 import { MAX_EVENT_FILE_BYTES, MAX_EVENT_LEAD_MS, MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./core/limits.ts";
-import { storedEvent } from "./core/past_events.ts";
+import { clusterEvent, storedEvent } from "./core/past_events.ts";
 import { keptEvents, keptIncidents } from "./core/retention.ts";
 import { historyApi, MAX_EVENT_NAMES, MAX_LISTED_EVENTS, MAX_LISTED_INCIDENTS } from "./history_service.ts";
 import { HistoryStore } from "./history_store.ts";
@@ -200,9 +200,27 @@ Deno.test("stored events have no payloads and no output of health checks", () =>
     { case: "note", value: 'revision 2 of application "shop" failed: it is unhealthy: exit code 1: hunter2' },
     { case: "note", value: 'volume "shop_data" is in sync' },
     { case: "note", value: 'Node "shop" failed' },
-  ] as const).map((event) => storedEvent({ atMs: 1n, event }, (name) => name === "shop"));
+  ] as const).map((event, at) =>
+    storedEvent(
+      { atMs: 1n, event, subject: ["", "", "shop", "shop_data", "blog"][at] },
+      (name) => name === "shop",
+    )
+  );
   assert.doesNotMatch(JSON.stringify(stored), /hunter2|payload/);
   assert.deepEqual(stored.map(({ name }) => name), ["", "", "shop", "shop", ""]);
+});
+
+Deno.test("a stored note tells the absence of its node, also if 0.5.0 has stored it", () => {
+  const note = { case: "note", value: "n2 is quiet" } as const;
+  const stored = storedEvent({ atMs: 1n, event: note, absence: "silent" }, () => false);
+  const old = ["sends no heartbeats", "failed", "takes no new workloads"]
+    .map((what) => ({ ...stored, what: `Node "n2" ${what}`, publicLength: undefined, absence: "" }));
+  assert.deepEqual([stored, ...old].map((each) => clusterEvent(each).absence), [
+    "silent",
+    "silent",
+    "failed",
+    "",
+  ]);
 });
 
 Deno.test("malformed entries of a file or of another node are left out", async () => {

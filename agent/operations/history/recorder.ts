@@ -123,7 +123,8 @@ export class Recorder implements Disposable {
     if (kind !== "member" || what !== "updated") store.addEvent(stored);
     if (kind === "member" && what === SHUTDOWN_EVENT) this.#changed.shutdowns.add(node);
     if (kind === "workload" && !name.includes("/")) this.changed(id);
-    if (kind === "member" || kind === "note" && what.startsWith("Node ")) {
+    // A note about no workload, application or volume can report a change of its node.
+    if (kind === "member" || kind === "note" && !event.name && !event.subject) {
       this.#changed.nodes.add(node);
       this.#schedule();
     }

@@ -130,7 +130,7 @@ type StepOptions = Omit<DeclareOptions, "goneIds">;
  * them.
  */
 interface GroupOptions extends StepOptions {
-  note: (text: string) => void;
+  note: (text: string, volume?: string) => void;
   /** Ids of the nodes that are declared lost. */
   lostIds: readonly string[];
   order: StartOrder;
@@ -212,7 +212,8 @@ export class NodeLoss {
           `volume "${unexpected.register.name}" would lose all its data too, which the plan did not show; run the command again to see the new plan`,
         );
       }
-      const note = (value: string) => events.emit(nodeName, { case: "note", value }, { isShared: true });
+      const note = (value: string, subject?: string) =>
+        events.emit(nodeName, { case: "note", value }, { subject, isShared: true });
       note(`${by} has declared ${lost} lost`);
       const others = registers.records.registers().filter(({ id }) =>
         !plan.lowered.some(({ register }) => register.id === id)
@@ -411,7 +412,7 @@ export class NodeLoss {
       const text = stamp === undefined
         ? `volume "${name}" was discarded, because it has no backup`
         : `on ${mirror!.nodeName}, ${restoreNotice({ name, restoredAtMs: stamp.atMs })}`;
-      note(text);
+      note(text, name);
       report({ text });
     }
     for (const each of group.workloads) await this.#endMove(each, options);

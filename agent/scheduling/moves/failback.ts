@@ -250,7 +250,8 @@ export class Failback implements AsyncDisposable {
     const { mover, note } = this.#options;
     const awaited = await changeOf(home.application, this.#options);
     if (awaited !== undefined) return awaited;
-    note(`replica "${group.name}" moves to node "${home.node}", the home node of "${home.application}"`);
+    const { node, application } = home;
+    note(`replica "${group.name}" moves to node "${node}", the home node of "${application}"`, application);
     await Array.fromAsync(mover.move(workload.id, { to: home.nodeId, signal: this.#closing.signal }));
     return "";
   }

@@ -72,7 +72,7 @@ export interface FailedStartsOptions {
     rollout(application: string): { value: { serving: string } } | undefined;
   };
   /** Emits a message to `hypercore events`. */
-  note(text: string, privateReason?: string): void;
+  note(text: string, subject: string, privateReason?: string): void;
   log: Log;
 }
 
@@ -212,6 +212,7 @@ export class FailedStarts implements AsyncDisposable {
     await this.#store(first, { revision, nodeIds });
     note(
       `volume "${first.name}" is passed on to node "${target.name}", because workload ${workloadId} cannot start here`,
+      first.name,
       reason,
     );
     try {

@@ -27,7 +27,7 @@ export interface HomeServiceOptions
     rollout(application: string): { value: AppRollout } | undefined;
   };
   /** Emits a message to `hypercore events`. */
-  note(text: string): void;
+  note(text: string, subject: string): void;
 }
 
 /**
@@ -46,7 +46,7 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
       if (home?.nodeId !== to || names.length === 0) return { awaited: "both nodes have the same records" };
       const awaited = await changeOf(home.application, options) ?? workOn(names, options);
       if (awaited !== undefined) return { awaited };
-      note(`volume "${volume}" moves to node "${home.node}", the home node of "${home.application}"`);
+      note(`volume "${volume}" moves to node "${home.node}", the home node of "${home.application}"`, volume);
       // Remove the containers of stopped replicas, because they would keep the volumes from moving. Such a
       // replica stays stopped, and gets a new container when it is started.
       for (const { id } of usersOf(names, options).filter(isStoppedReplica)) await manager.stop(id);

@@ -1,6 +1,7 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
+import { nodesOf } from "../../../runtime/lib/error_tags.ts";
 import { bareReason, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -430,9 +431,10 @@ export class Backups implements AsyncDisposable {
 class Superseded extends Error {}
 
 /** Returns the status of a workload's backups after this error. */
-function failureOf(error: unknown): { problem: string; reasonOffset: number } {
+function failureOf(error: unknown): { problem: string; reasonOffset: number; nodes: string[] } {
   const problem = reasonOf(error);
-  return { problem, reasonOffset: Math.max(0, problem.lastIndexOf(bareReason(error))) };
+  const reasonOffset = Math.max(0, problem.lastIndexOf(bareReason(error)));
+  return { problem, reasonOffset, nodes: nodesOf(error) };
 }
 
 /** A workload with periodic backups. */

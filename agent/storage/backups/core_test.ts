@@ -33,7 +33,10 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
   assert.deepEqual(choose([n2, n3], 2), { used: ["3", "2"], surplus: [] });
   assert.deepEqual(choose([n2, n3], 1), { used: ["3"], surplus: ["2"] });
   assert.deepEqual(choose([away, n3], 2), { used: ["3"], surplus: [] });
-  assert.deepEqual(choose([away], 1), { reason: 'its backups are on "n2", which cannot be reached' });
+  assert.deepEqual(choose([away], 1), {
+    reason: 'its backups are on "n2", which cannot be reached',
+    nodes: ["n2"],
+  });
   assert.deepEqual(choose([away], 1, 100 + REPLACE_PLACE_MS), { used: ["4"], surplus: [] });
   assert.deepEqual(choosePlaces({ places: [], others: [], stores: 1, nowMs: 0 }), {
     reason: 'no other node can be reached; a single machine needs "hypercore backup offsite set TARGET"',

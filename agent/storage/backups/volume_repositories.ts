@@ -144,7 +144,9 @@ export class VolumeRepositories {
       nowMs: nowMs(),
     });
     if ("reason" in chosen) {
-      throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: chosen.reason });
+      throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: chosen.reason }, {
+        nodes: chosen.nodes,
+      });
     }
     const names = new Map(core.nodes().map((node) => [node.id, node.name]));
     const places = chosen.used.map((id) => ({ volume: volumeId, nodeId: id, nodeName: names.get(id) ?? id }));
@@ -441,7 +443,7 @@ export function choosePlaces(
     stores: number;
     nowMs: number;
   },
-): ChosenPlaces | { reason: string } {
+): ChosenPlaces | { reason: string; nodes?: string[] } {
   const reachable = places.filter(({ unreachableSinceMs }) => unreachableSinceMs === undefined)
     .sort((a, b) => b.newestMs - a.newestMs).map(({ nodeId }) => nodeId);
   const awaited = places.filter(({ unreachableSinceMs }) => {
@@ -462,10 +464,9 @@ export function choosePlaces(
   const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];
   if (used.length > 0) return { used, surplus: reachable.filter((id) => !used.includes(id)) };
-  const names = awaited.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
-  return {
-    reason: names === "" ? NO_OTHER_NODE : `its backups are on ${names}, which cannot be reached`,
-  };
+  if (awaited.length === 0) return { reason: NO_OTHER_NODE };
+  const nodes = awaited.map(({ nodeName }) => nodeName);
+  return { reason: `its backups are on "${nodes.join('" and "')}", which cannot be reached`, nodes };
 }
 
 /** Returns the key under which backup metadata is stored in a catalog. Equal metadata gets the same key. */

@@ -51,7 +51,7 @@ export interface MirrorContext {
    */
   hasEvicted: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */
-  note: (text: string) => void;
+  note: (text: string, volume: string | undefined) => void;
   /** Aborts when the agent stops. */
   signal: AbortSignal;
   log: Log;

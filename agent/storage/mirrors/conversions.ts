@@ -106,7 +106,7 @@ export class Conversions {
       const reason = isOfManagedDirectory(name)
         ? "journals all its data, since another service can write to a database's directory"
         : "has several writers and journals its data";
-      note(`the services of volume "${name}" have restarted, because it now ${reason}`);
+      note(`the services of volume "${name}" have restarted, because it now ${reason}`, name);
     });
   }
 

@@ -28,7 +28,7 @@ export async function keepFiles(
     const freeBytes = files.list().length > 0 ? await files.freeBytes() : Infinity;
     const isLow = freeBytes < (wasLow ? 2 : 1) * LOW_DISK_BYTES;
     if (isLow && !wasLow) {
-      note(`the disk with this node's copies of volumes has only ${formatSize(freeBytes)} left`);
+      note(`the disk with this node's copies of volumes has only ${formatSize(freeBytes)} left`, undefined);
     }
     wasLow = isLow;
   };

@@ -231,6 +231,7 @@ export class HeldVolume {
     } catch (error) {
       this.#context.note(
         `volume "${mount.name}" ${FORCED_UNMOUNT}, because its node shuts down: ${reasonOf(error)}`,
+        mount.name,
       );
       return await mount.force();
     }
@@ -252,7 +253,7 @@ export class HeldVolume {
       void log.warn(message, { volume: name, reason: reasonOf(error) });
     if (await mount.dropMirrorOn(nodeId).catch(warn("cannot drop a mirror whose node shuts down"))) return;
     const reason = `it needs its copy on node "${nodeName}", which shuts down`;
-    note(`the workloads of volume "${name}" are stopped, because ${reason}`);
+    note(`the workloads of volume "${name}" are stopped, because ${reason}`, name);
     this.#blocked = reason;
     try {
       await stopInOrder(manager.usersOf(name), {
@@ -460,7 +461,7 @@ export class HeldVolume {
     const reason = reasonOf(cause);
     const { manager, note } = this.#context;
     const { name } = this.mount;
-    note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`);
+    note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`, name);
     this.#blocked = reason;
     await this.#stalls.interrupted(cause);
     try {

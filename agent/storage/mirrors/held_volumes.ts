@@ -105,7 +105,7 @@ export class HeldVolumes implements AsyncDisposable {
       if (volume === undefined || directories.stateOf(volume) === "current") return;
       if (known !== undefined && !known.isHeld) {
         if (known.mount.isOpen) {
-          note(`volume "${name}" ${FORCED_UNMOUNT}, because another node has taken it over`);
+          note(`volume "${name}" ${FORCED_UNMOUNT}, because another node has taken it over`, name);
         }
         await known.mount.force();
         this.#forget(known);

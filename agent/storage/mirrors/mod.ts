@@ -235,9 +235,9 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
       return users.some(({ workload }) => workload.givenUp !== "") ||
         (startsNothing(core.reads.conditions(from)) && users.every(({ workload }) => hasEnded(workload)));
     },
-    note(text) {
+    note(text, subject) {
       log.info("mirrors", { note: text });
-      events.emit(config.nodeName, { case: "note", value: text });
+      events.emit(config.nodeName, { case: "note", value: text }, { subject });
     },
     signal,
     log,
@@ -250,7 +250,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
   const stop = records.listen((value) => {
     const before = reported.get(value.id) ?? value;
     if (compareValues(value, before) < 0) return;
-    for (const text of eventsBetween(before, value)) note(text);
+    for (const text of eventsBetween(before, value)) note(text, value.name);
     if (hasImage(value)) reported.set(value.id, value);
     else reported.delete(value.id);
   });
@@ -310,6 +310,7 @@ function mirroredVolumes(
       await settings.set(name, { options, sizeBytes: 0, signal: closing });
       note(
         `volume "${name}" is now a disk image, because its backups needed too long a pause; its workloads have restarted`,
+        name,
       );
       return true;
     },

@@ -323,6 +323,7 @@ export class Repairs {
         : "it is unknown which copy is right; docs/guides/mirrors.md explains the repair";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
+        name,
       );
     }
     const { hasError, isDamaged } = mount.value.mirroring!;

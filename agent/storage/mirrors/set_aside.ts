@@ -32,5 +32,6 @@ export async function setAside(
     alarm
       ? `volume "${name}": ${alarm.text}; ${alarm.remedy}`
       : `volume "${value.name}" no longer uses this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
+    value.name,
   );
 }

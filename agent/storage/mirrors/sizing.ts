@@ -72,7 +72,7 @@ export class Sizing {
     );
     const next = nextSize({ sizeBytes, level }, [roomBytes, ...limitingSpaces(value, freeSpaces)]);
     if (next !== undefined && growsByItself(await mount.change(setOwnSize(mount.primary, next)))) {
-      note(`volume "${mount.name}" grows to ${formatSize(next)}`);
+      note(`volume "${mount.name}" grows to ${formatSize(next)}`, mount.name);
     }
   }
 

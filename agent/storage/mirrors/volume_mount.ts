@@ -436,7 +436,7 @@ export class VolumeMount {
     try {
       await this.copy.primary.limit(limitBytes);
     } catch (error) {
-      this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`);
+      this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`, this.name);
     }
   }
 
@@ -574,7 +574,7 @@ export class VolumeMount {
       throw error;
     });
     this.#refused = undefined;
-    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
+    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value), this.name);
   }
 
   /** Returns whether the volume's latest mount, on any node, has ended without a clean unmount. */
@@ -605,6 +605,7 @@ export class VolumeMount {
       const why = this.value.mirroring!.hasError ? "may be damaged" : age;
       note(
         `this node's copy of volume "${this.name}" ${why}, and is resynchronized from node "${mirror.nodeName}"`,
+        this.name,
       );
     }
     this.#hasAnnouncedFetch = true;

@@ -15,7 +15,7 @@ export async function prepareSnapshots(
     /** Aborting any of these signals destroys the snapshots. */
     signals: readonly AbortSignal[];
     /** Emits a message to `hypercore events`. */
-    note: (text: string) => void;
+    note: (text: string, volume: string) => void;
   },
 ): Promise<VolumeSnapshots> {
   const group = new SnapshotGroup(signals, note);
@@ -34,9 +34,9 @@ class SnapshotGroup implements VolumeSnapshots {
   readonly #snapshots = new Map<string, Snapshot>();
   readonly #failed = new AbortController();
   readonly #scope: AbortScope;
-  readonly #note: (text: string) => void;
+  readonly #note: (text: string, volume: string) => void;
 
-  constructor(signals: readonly AbortSignal[], note: (text: string) => void) {
+  constructor(signals: readonly AbortSignal[], note: (text: string, volume: string) => void) {
     this.#note = note;
     this.#scope = new AbortScope([...signals, this.#failed.signal]);
   }
@@ -62,7 +62,7 @@ class SnapshotGroup implements VolumeSnapshots {
   }
 
   open(name: string): Promise<string> {
-    if (this.unflushed.includes(name)) this.#note(unflushedWarning(name));
+    if (this.unflushed.includes(name)) this.#note(unflushedWarning(name), name);
     return this.#use(name, (snapshot) => snapshot.open());
   }
 

@@ -115,6 +115,7 @@ export class Witness {
       const percent = Math.round(100 * evidence.holder.loss);
       note(
         `node "${value.holderName}" has missed ${percent} % of the probes, so its mirrors are asked to take over`,
+        undefined,
       );
     }
     await Promise.all(successors.map((nodeId) => this.#tell(nodeId, value.holder)));

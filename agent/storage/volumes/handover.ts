@@ -97,7 +97,7 @@ export class Handover implements VolumeHandover {
         : undefined;
     for (const name of await this.#accept(names, { from, step })) {
       const restoredAtMs = copies.restoredAtMs(name);
-      if (restoredAtMs > 0) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
+      if (restoredAtMs > 0) copies.cluster.note(restoreNotice({ name, restoredAtMs }), name);
     }
     for (const name of names) await copies.settle(name);
   }

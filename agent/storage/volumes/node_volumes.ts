@@ -575,7 +575,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const reason = `it is on node "${after.holderName}" now`;
       throw new RuntimeError("precondition", `Cannot discard volume "${name}": ${reason}`);
     }
-    cluster.note(`volume "${name}" was discarded`);
+    cluster.note(`volume "${name}" was discarded`, name);
   }
 
   /** Returns the names of a workload's volumes, including those that its image declares. */

@@ -234,7 +234,7 @@ export class Replacements {
         await Deno.rename(staged.path(name), store.path(name));
         await syncDirectory(store.dir);
         await syncDirectory(staged.dir);
-        cluster.note(restoreNotice({ name, restoredAtMs: replacement.atMs }));
+        cluster.note(restoreNotice({ name, restoredAtMs: replacement.atMs }), name);
       })
     ));
   }

@@ -140,7 +140,7 @@ export class Restores {
       };
       await registers.create(image === undefined ? value : withImage(value, image));
       await copies.mirrors?.images.adopt(store.path(name), copy);
-      if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
+      if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }), name);
     });
   }
 
@@ -220,7 +220,7 @@ export class Restores {
         }
         await store.put(volume);
         await copies.mirrors?.images.adopt(store.path(volume.name), volume.copy!);
-        copies.cluster.note(restoreNotice({ name: volume.name, restoredAtMs: atMs }));
+        copies.cluster.note(restoreNotice({ name: volume.name, restoredAtMs: atMs }), volume.name);
       }
     };
     try {

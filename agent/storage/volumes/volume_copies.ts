@@ -80,7 +80,7 @@ export interface VolumeCluster {
   /** Returns all other live members as possible voters on a volume's state, in order of preference. */
   voters(): Voter[];
   /** Emits a message to `hypercore events`. */
-  note(text: string): void;
+  note(text: string, volume: string): void;
 }
 
 export interface VolumeCopiesOptions {
@@ -362,7 +362,8 @@ export class VolumeCopies implements AsyncDisposable {
       await store.rename(name, newName);
       await this.managedDirectories?.evictShells(volume, newName);
       log.warn("an outdated copy of a volume is kept under another name", { name, newName });
-      this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
+      const text = `volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`;
+      this.cluster.note(text, name);
       await this.#registerExisting({ ...volume, name: newName }).catch((error) => {
         this.#unsettled.add(newName);
         throw error;

@@ -82,8 +82,8 @@ export class VolumeMembers implements VolumeCluster {
     return Array.from(new Set([...preferred, ...ids.keys()]), (nodeId) => ({ id: ids.get(nodeId)!, nodeId }));
   }
 
-  note(text: string): void {
-    this.#options.events.emit(this.#options.nodeName, { case: "note", value: text }, { isShared: true });
+  note(value: string, subject: string): void {
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value }, { subject, isShared: true });
   }
 
   isLive(nodeId: string): boolean {

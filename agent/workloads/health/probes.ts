@@ -3,6 +3,7 @@ import type { ContainerEngine, ContainerInfo, ProcessSession } from "../../../ru
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CheckResult } from "./schedule.ts";
+import { commandFailure, requestFailure } from "../../spec/redaction.ts";
 import type { HealthTest } from "../../spec/health_check.ts";
 
 /** Maximum number of characters of the command's output to include in the reason for a failed check. */
@@ -126,10 +127,7 @@ export class CommandProbe implements AsyncDisposable {
 function checkResult({ exitCode, output }: CommandResult): CheckResult {
   if (exitCode === 0) return { outcome: "passed", reason: "" };
   const text = output.replace(/\p{Cc}+/gu, " ").trim().slice(-MAX_REASON_OUTPUT);
-  return {
-    outcome: "failed",
-    reason: text === "" ? `exit code ${exitCode}` : `exit code ${exitCode}: ${text}`,
-  };
+  return { outcome: "failed", reason: commandFailure(exitCode, text) };
 }
 
 /** Exit code of a command, and the end of its output. */
@@ -269,6 +267,6 @@ export function httpCheck(
   return promise;
 
   function failed(reason: string): CheckResult {
-    return { outcome: "failed", reason: `GET ${path}: ${reason}` };
+    return { outcome: "failed", reason: requestFailure(path, reason) };
   }
 }

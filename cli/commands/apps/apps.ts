@@ -102,7 +102,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
             formatTime(atMs)
           }; to clear this notice, run: ${commandLine`hypercore backup acknowledge ${name}`}`,
       ),
-      "volume ",
+      { prefix: "volume " },
     )
   );
   const copies = new Map(
@@ -143,7 +143,7 @@ function details(
 ): string {
   const { name, problem, troubles, services, revisions, home } = application;
   const remarks = [
-    ...mergeSentences(troubles),
+    ...mergeSentences(troubles, { volumes: services.flatMap(({ volumes }) => Object.keys(volumes)) }),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with ${commandLine`--copies ${application.copies}`}`] : []),
     ...(application.minCopies > 0

@@ -132,7 +132,7 @@ async function concerns(
     return given.some((one) => one === event.value.id || isPartOf(known, one));
   }
   if (event.case !== "note") return false;
-  // A note event has no field for its subject, so search its text for the name in quotation marks.
+  // A note can mention more than its subject, so also search its text for the name in quotation marks.
   return given.some((one) =>
     isPartOf(name, one) || event.value.includes(`"${one}"`) || event.value.includes(`"${one}/`)
   );

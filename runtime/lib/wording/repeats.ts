@@ -48,24 +48,42 @@ export function withoutSubject(text: string, subject: string): string {
   );
 }
 
+/** Mentions a volume without quotation marks, in a way that {@linkcode withoutVolumes} can replace. */
+export function volumeText(name: string): string {
+  return `volume ${name}`;
+}
+
+/** Returns the names that a text has in quotation marks. */
+export function quotedNames(text: string): string[] {
+  return text.match(/(?<=")[\w.-]+(?=")/g) ?? [];
+}
+
 /**
- * Replaces the volume names in an error text with "a volume", so that errors with the same cause on different
- * volumes compare equal. A name without quotes must be among `names`.
+ * Replaces these volumes in a text, so that errors with the same cause on different volumes compare equal. Finds a
+ * name in quotation marks, or as {@linkcode volumeText} writes it.
  */
-export function withoutVolumes(reason: string, names: readonly string[] = []): string {
-  return reason.replace(
-    /\bvolume (?:"[^"]+"|([^\s,;:)]+))/g,
-    (mention, bare) => bare === undefined || names.includes(bare) ? "a volume" : mention,
-  );
+export function withoutVolumes(text: string, names: readonly string[]): string {
+  return names.filter((name) => text.includes(name)).reduce((rest, name) => {
+    const bare = new RegExp(`${RegExp.escape(volumeText(name))}(?![^\\s,;:)])`, "g");
+    const quoted = `"${name}"`;
+    return rest.replace(bare, "a volume").replaceAll(volumeText(quoted), "a volume").replaceAll(
+      quoted,
+      '"…"',
+    );
+  }, text);
 }
 
 /**
  * Merges the sentences that differ only in their first word, the subject: `each of "a", "b", "c" and 2 more is down`.
- * Puts `prefix` before each sentence that stays single.
+ * Puts `prefix` before each sentence that stays single. Sentences may also differ in the names of `volumes`.
  */
-export function mergeSentences(sentences: readonly string[], prefix = ""): string[] {
+export function mergeSentences(
+  sentences: readonly string[],
+  { prefix = "", volumes = [] }: { prefix?: string; volumes?: readonly string[] } = {},
+): string[] {
   const parts = sentences.map((text) => ({ text, subject: text.split(" ", 1)[0] }));
-  const restOf = ({ text, subject }: typeof parts[number]) => withoutVolumes(text.slice(subject.length));
+  const restOf = ({ text, subject }: typeof parts[number]) =>
+    withoutVolumes(text.slice(subject.length), volumes);
   return groupSimilar(parts, restOf).map((group) =>
     group.length === 1
       ? prefix + group[0].text

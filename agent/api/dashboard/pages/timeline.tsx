@@ -163,7 +163,8 @@ const TONES: Readonly<Record<string, Tone>> = {
 };
 
 /** Describes an event of the cluster; returns undefined for events that are not shown to users. */
-function describeEvent({ node, name, event }: ClusterEvent, cluster: Cluster): EventText | undefined {
+function describeEvent(described: ClusterEvent, cluster: Cluster): EventText | undefined {
+  const { node, name, event, absence } = described;
   const toNode = { subject: node, link: linkTo("nodes", node) };
   switch (event.case) {
     case "member":
@@ -183,7 +184,7 @@ function describeEvent({ node, name, event }: ClusterEvent, cluster: Cluster): E
       return { tone: "idle", subject: event.value.name, text: "custom event" };
     case "note":
       // Skips notes that a node failed or left, because the membership event already shows that.
-      if (["failed", "left"].some((what) => event.value === `Node "${node}" ${what}`)) return undefined;
+      if (absence === "failed" || absence === "left") return undefined;
       return { ...toNode, tone: "busy", text: `– ${event.value}` };
     default:
       return undefined;

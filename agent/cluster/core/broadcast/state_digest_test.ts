@@ -37,3 +37,12 @@ Deno.test("a root hash is calculated as documented in peer.proto", () => {
   const tombstones = sha256(sha256(toBinary(TombstoneSchema, state.tombstones[0])));
   assert.deepEqual(bytes, new Uint8Array([...prefix, ...expected, ...tombstones]));
 });
+
+Deno.test("a node of 0.5.0 computes the same digest for a state with fields that it does not know", () => {
+  // Such a node encodes the unknown fields last, so their numbers must be higher than all that it knows.
+  const known = { count: 34, highestNumber: 460 };
+  assert.equal(
+    WorkloadStateSchema.fields.filter(({ number }) => number <= known.highestNumber).length,
+    known.count,
+  );
+});

@@ -12,6 +12,7 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
   // A single-node cluster has no other node to store backups on. It has only offsite backups, which are
   // checked separately.
   if (offsite !== undefined && headcount.known === 1) return [];
+  const volumeNames = workloads.flatMap(({ volumes }) => volumes.map(({ register }) => register.name));
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
     if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
@@ -30,15 +31,14 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
       ...backupWording(lateness, { problem: state.backupProblem }),
       remedy: backupRemedy(`"${command}"`, state.backupProblem),
       summary: {
-        text: backupSummary(state),
+        text: backupSummary(state, volumeNames),
         remedy: backupRemedy(
           `"hypercore backup APP" or "hypercore volume backup VOLUME"`,
           state.backupProblem,
         ),
       },
-      blamed: [...nodes.values()].filter(({ name }) => state.backupProblem.includes(`"${name}"`)).map((
-        { id },
-      ) => id),
+      blamed: [...nodes.values()].filter(({ name }) => state.backupProblemNodes.includes(name))
+        .map(({ id }) => id),
     }];
   });
 }
@@ -59,9 +59,12 @@ function backupRemedy(command: string, problem: string): string {
  * Returns a summary that says that a backup is late or, if it has a problem, is failing. The text is the
  * same for all workloads and volumes with the same cause.
  */
-function backupSummary({ backupProblem, backupReasonOffset }: WorkloadInfo["state"]): string {
+function backupSummary(
+  { backupProblem, backupReasonOffset }: WorkloadInfo["state"],
+  volumes: readonly string[],
+): string {
   if (backupProblem === "") return "it has no recent backup";
-  return `it cannot be backed up: ${withoutVolumes(backupProblem.slice(backupReasonOffset))}`;
+  return `it cannot be backed up: ${withoutVolumes(backupProblem.slice(backupReasonOffset), volumes)}`;
 }
 
 /** Returns a finding if offsite backups are late or failing. */

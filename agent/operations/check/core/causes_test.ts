@@ -86,6 +86,7 @@ Deno.test("backups that fail for one reason have one summary", () => {
     const action = `Cannot back up volume "${name}": `;
     state.backupProblem = `${action}the disk of "n2" is full`;
     state.backupReasonOffset = action.length;
+    state.backupProblemNodes = ["n2"];
   }
   const [a, b] = lateBackups(scene);
   assert.deepEqual([a.summary?.text, a.blamed], ['it cannot be backed up: the disk of "n2" is full', ["n2"]]);

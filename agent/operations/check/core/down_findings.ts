@@ -15,6 +15,7 @@ import {
   isOnlyUnhealthy,
   type Problem,
 } from "../../../apps/core/problems.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
 import { explained, type Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
@@ -44,7 +45,7 @@ export function degradedFindings(applications: readonly AppReport[]): Finding[] 
     const found: Finding[] = [];
     const lesser = problems.filter((each) => !isAboutDownService(each, application));
     if (lesser.length > 0) {
-      found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(subject, lesser) });
+      found.push({ status: "warning", topic: "replicas", subject, ...wordingOf(application, lesser) });
     }
     if (problem !== "") {
       const wording = explained("its last update failed", problem);
@@ -100,7 +101,7 @@ function ofApplication(application: AppReport): Finding[] {
     }];
   }
   const down = problems.filter((each) => isAboutDownService(each, application));
-  return down.length === 0 ? [] : [{ ...line, ...wordingOf(name, down) }];
+  return down.length === 0 ? [] : [{ ...line, ...wordingOf(application, down) }];
 }
 
 function isAboutDownService({ service }: Problem, { services }: AppReport): boolean {
@@ -108,11 +109,12 @@ function isAboutDownService({ service }: Problem, { services }: AppReport): bool
 }
 
 function wordingOf(
-  name: string,
+  { name, services }: AppReport,
   problems: readonly Problem[],
 ): Omit<Finding, "status" | "topic" | "subject"> {
-  const causes = mergeSentences(problems.map(({ text }) => text));
-  const reasons = new Set(problems.map(({ predicate }) => withoutVolumes(predicate)));
+  const volumes = services.flatMap(({ volumes }) => Object.keys(volumes));
+  const causes = mergeSentences(problems.map(({ text }) => text), { volumes });
+  const reasons = new Set(problems.map(({ predicate }) => withoutVolumes(predicate, volumes)));
   const more = causes.length > MAX_CAUSES ? `; and ${causes.length - MAX_CAUSES} more` : "";
   const remedy =
     `look for the cause with "${commandLine`hypercore apps ${name}`}" and "${commandLine`hypercore logs ${name}`}"`;
@@ -145,7 +147,8 @@ function ofWorkload(instance: ListedInstance): Finding[] {
     }];
   }
   const reason = absenceOf(instance);
-  const summary = { text: `it is down now: ${withoutVolumes(reason)}`, remedy };
+  const volumes = requestedVolumes(instance.workload.sourceRequest!);
+  const summary = { text: `it is down now: ${withoutVolumes(reason, volumes)}`, remedy };
   return [{ ...DOWN, topic: "workload", subject, ...explained("down now", reason), remedy, summary }];
 }
 

@@ -1,4 +1,5 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
+import { volumeText } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isServing } from "../../../cluster/core/instances.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
@@ -201,7 +202,7 @@ export class Forecast {
       const { nowMs, offsite } = this.#snapshot;
       const maxLossMs = Math.max(offsite!.everyMs, ...unsaved.map(({ offsiteAtMs }) => nowMs - offsiteAtMs!));
       const command = this.#live.length === 1 ? "hypercore backup recover" : "hypercore node lost";
-      const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
+      const reason = `${volumeText(unsaved[0].register.name)} has only an offsite backup`;
       const remedy =
         `if the node is ever lost for good, run "${command}" on another machine, which discards the writes since that backup`;
       return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
@@ -326,7 +327,7 @@ export class Forecast {
     if (isMirrored(register)) {
       const blamed = copiesOf(register).map(({ nodeId }) => nodeId);
       return {
-        reason: `volume ${name} has no other copy in sync, and no backup`,
+        reason: `${volumeText(name)} has no other copy in sync, and no backup`,
         remedy: SEE_COPIES,
         blamed,
       };
@@ -340,7 +341,7 @@ export class Forecast {
       : request.replica === undefined
       ? "spawn it with --backup every=15m"
       : "deploy it with --backup every=15m";
-    return { reason: `volume ${name} has no backup on another node`, remedy };
+    return { reason: `${volumeText(name)} has no backup on another node`, remedy };
   }
 
   /**
@@ -376,7 +377,7 @@ export class Forecast {
       );
       if (left.length >= majorityOf(register)) continue;
       const reasons = inBothTenses((are) =>
-        `too few nodes ${are} left to agree on a failover of volume ${register.name}`
+        `too few nodes ${are} left to agree on a failover of ${volumeText(register.name)}`
       );
       return {
         ...reasons,
@@ -450,7 +451,7 @@ export class Forecast {
     );
     return able.length >= count ? undefined : {
       ...inBothTenses((are) =>
-        `too few nodes ${are} left for the ${count} copies that min_copies of volume ${name} requires`
+        `too few nodes ${are} left for the ${count} copies that min_copies of ${volumeText(name)} requires`
       ),
       remedy:
         `add a node that can store a copy, or run "${commandLine`hypercore volume set ${name} --min-copies ${
@@ -480,7 +481,7 @@ export class Forecast {
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
       const reasons = inBothTenses((are) =>
-        `too few nodes ${are} left to confirm which node may use volume ${register.name}`
+        `too few nodes ${are} left to confirm which node may use ${volumeText(register.name)}`
       );
       const blamed = register.voters.filter((voter) => !live.includes(voter)).map(({ nodeId }) => nodeId);
       for (const { nodeId } of live) {
@@ -611,7 +612,7 @@ export function nodeCheck(
     }
     const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
     if (behind !== undefined) {
-      return refuse(`it has no copy of volume ${behind.register.name} in sync`, SEE_COPIES);
+      return refuse(`it has no copy of ${volumeText(behind.register.name)} in sync`, SEE_COPIES);
     }
     const needsRestic = volumes.some(({ register }) => !isMirrored(register) || request.backup !== undefined);
     if (needsRestic && node.probe?.hasRestic === false) {

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { volumeText } from "../../../../runtime/lib/wording/repeats.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
 import { exclusiveShares } from "../../../spec/shares.ts";
 import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
@@ -185,7 +186,8 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
     const short = volumes.map(({ register }) => register)
       .find((each) => isMirrored(each) && copiesLeft(snapshot, each) < minCopiesOf(each));
     if (short === undefined) return starting(snapshot, register.holder);
-    return { outcome: "waits", text: `waiting until volume ${short.name} has ${minCopiesOf(short)} copies` };
+    const text = `waiting until ${volumeText(short.name)} has ${minCopiesOf(short)} copies`;
+    return { outcome: "waits", text };
   }
   if (outcome === "serves") return { outcome, text: "still served by the replicas on other nodes" };
   if (home === nodeId && !state.mirrored && snapshot.nodes.get(nodeId)?.life === "left") {

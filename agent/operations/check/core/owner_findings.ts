@@ -193,7 +193,7 @@ function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): st
  */
 function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   const { outcome = "serves", reason, workload } = worst.at(0) ?? {};
-  const volumes = workload?.volumes.map(({ register }) => register.name);
+  const volumes = workload?.volumes.map(({ register }) => register.name) ?? [];
   const loss = maxLossOf(worst) > 0 ? " (restoring a backup would lose the later writes)" : "";
   const why = reason === undefined
     ? ""

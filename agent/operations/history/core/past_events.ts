@@ -17,7 +17,7 @@ const AFTERMATH_MS = 60_000;
 
 /** Returns an event as the history keeps it: without the payload of a user event, and without secrets. */
 export function storedEvent(
-  { atMs, node, name = "", event, publicLength }: ClusterEventInit,
+  { atMs, node, name = "", event, publicLength, subject = "", absence = "" }: ClusterEventInit,
   isApplication: (name: string) => boolean,
 ): StoredEvent {
   const stored = create(StoredEventSchema, { atMs: Number(atMs), node, name, kind: event?.case });
@@ -36,21 +36,19 @@ export function storedEvent(
         ...stored,
         what: withoutSecrets(event.value),
         publicLength: withoutSecrets(splitNote(event.value, publicLength).text).length,
-        name: name || applicationIn(event.value, isApplication),
+        name: name || (isApplication(ownerByName(subject)) ? ownerByName(subject) : ""),
+        absence,
       };
     default:
       return { ...stored, what: event?.value ?? "" };
   }
 }
 
-/**
- * Returns the application that an event's free-text note mentions, directly or through one of its volumes.
- * Returns an empty string if the note mentions none or several.
- */
-function applicationIn(note: string, isApplication: (name: string) => boolean): string {
-  const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
-  const [only = "", other] = new Set(quoted.map(([, name]) => ownerByName(name)).filter(isApplication));
-  return other === undefined ? only : "";
+/** Returns the `absence` of an event. A note that 0.5.0 has stored has it only in its text. */
+function absenceOf({ kind, what, publicLength, absence }: StoredEvent): string {
+  if (kind !== "note" || publicLength !== undefined) return absence;
+  if (what.endsWith(" sends no heartbeats")) return "silent";
+  return /^Node "[^"]*" (failed|left)$/.exec(what)?.[1] ?? "";
 }
 
 /** Returns an event as a token with a scope may see it. */
@@ -59,13 +57,15 @@ export function withoutReason(event: StoredEvent): StoredEvent {
 }
 
 /** Converts a stored event back to a cluster event; the reverse of {@linkcode storedEvent}. */
-export function clusterEvent({ atMs, node, name, kind, what, id, detail }: StoredEvent): ClusterEventInit {
+export function clusterEvent(stored: StoredEvent): ClusterEventInit {
+  const { atMs, node, name, kind, what, id, detail } = stored;
   const head = { atMs: BigInt(Math.round(atMs)), node, name };
   if (kind === "workload") {
     return { ...head, event: { case: kind, value: { atMs: head.atMs, id, type: what, detail } } };
   }
   if (kind === "user") return { ...head, event: { case: kind, value: { name: what } } };
-  return { ...head, event: { case: kind === "member" ? kind : "note", value: what } };
+  if (kind === "member") return { ...head, event: { case: kind, value: what } };
+  return { ...head, event: { case: "note", value: what }, absence: absenceOf(stored) };
 }
 
 /** Returns the incidents of an application, a service or a workload. */
@@ -90,9 +90,10 @@ export function eventsOf(
     names.flatMap((name) => incidentsOf(incidents, name)).filter(isAboutNode),
     ({ node }) => node,
   );
-  return events.filter(({ atMs, node, name, id, kind, what }) => {
+  return events.filter((event) => {
+    const { atMs, node, name, id, kind } = event;
     if (names.some((wanted) => wanted === id || isPartOf(name, wanted))) return true;
-    const isOfNode = kind === "member" || kind === "note" && what.endsWith(" sends no heartbeats");
+    const isOfNode = kind === "member" || absenceOf(event) === "silent";
     return isOfNode &&
       absences.get(node)?.some(({ startedAtMs, endedAtMs }) =>
         atMs >= startedAtMs - 1_000 && atMs <= (endedAtMs || Infinity) + AFTERMATH_MS

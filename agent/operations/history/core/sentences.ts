@@ -5,7 +5,7 @@ import {
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { OOM_REASONS } from "../../../spec/resources.ts";
-import { someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
+import { quotedNames, someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
 
 /** An incident as it is shown to users. */
@@ -50,7 +50,9 @@ export function describeAll(stored: readonly StoredIncident[], nowMs: number): I
  */
 function causeOf(part: StoredIncident): string {
   const common = topicOf({ ...part, service: "" });
-  if (part.kind === "stalled") return `${common} ${part.node} ${withoutVolumes(part.reason)}`;
+  if (part.kind === "stalled") {
+    return `${common} ${part.node} ${withoutVolumes(part.reason, quotedNames(part.reason))}`;
+  }
   return isAboutNode(part) || part.kind === "failed-update" ? common : topicOf(part);
 }
 
@@ -117,8 +119,11 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
       return `${who} failed its health check ${
         count > 1 ? `${count} times, the last time ` : ""
       }on node ${node}${reason && `: ${reason}`}.`;
-    case "stalled":
-      return `${who} could not work on node ${node}: ${parts.length > 1 ? withoutVolumes(reason) : reason}.`;
+    case "stalled": {
+      const isOwn = (name: string) => parts.some((part) => !quotedNames(part.reason).includes(name));
+      const shared = withoutVolumes(reason, quotedNames(reason).filter(isOwn));
+      return `${who} could not work on node ${node}: ${shared}.`;
+    }
     case "failed-update":
       return `${
         servingRevision === 0 ? `The deploy of` : "The update to"

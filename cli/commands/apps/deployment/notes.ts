@@ -122,9 +122,7 @@ export class NotePrinter {
   }
 }
 
-function digestOf({ text }: Note): string {
-  // Hash the note's text without the parts that can change while its meaning stays the same: the line and
-  // column, and the age of a backup.
-  return createHash("sha256").update(text.replace(/:\d+:\d+/, "").replace(/(?<=loses at most )\w+/, ""))
-    .digest("hex");
+function digestOf({ text, gist = text }: Note): string {
+  // Leave out the line and column, which can change while the note's meaning stays the same.
+  return createHash("sha256").update(gist.replace(/:\d+:\d+/, "")).digest("hex");
 }

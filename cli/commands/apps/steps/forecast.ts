@@ -31,6 +31,7 @@ export async function printForecast(
         await notes.print([{
           kind: finding.status === "ok" ? "detail" : isForecast ? "warning" : "problem",
           text,
+          gist: text.replace(/(?<= )\d+[smhd]\b/g, ""),
           isForClusters: isForecast,
         }]);
       }
