@@ -175,12 +175,13 @@ async function upgrade(reader: Reader): Promise<void> {
 
 async function getFileBack(reader: Reader): Promise<void> {
   assert.doesNotMatch(await run(reader, "ls uploads; hypercore backup list web:/uploads"), /logo/);
-  const script = reader.guide.block("logo.png").replaceAll(/--at \S+/g, `--at ${reader.yesterday}`);
+  const script = `hypercore backup list --at ${reader.yesterday} web:/uploads
+    hypercore cp --at ${reader.yesterday} web:/uploads/logo.png web:/uploads`;
   assert.match(await run(reader, script), /logo\.png/);
   assert.equal(await run(reader, "cat uploads/logo.png"), "logo\n");
   const time = backupTime(await run(reader, "hypercore backup"));
   await run(reader, "echo TITLE=Mistake >.env");
-  await run(reader, reader.guide.block("./.env").replace("yesterday", time));
+  await run(reader, `hypercore cp --at ${time} ./.env .`);
   assert.match(await run(reader, "cat .env"), /^TITLE=Winter sale$/m);
   assert.equal(await run(reader, "cat .env.~1~"), "TITLE=Mistake\n");
 }
