@@ -1,7 +1,7 @@
 /**
  * Serf for Deno: membership, failure detection, events, queries, key rotation and network coordinates, compatible with hashicorp/serf.
  * The cores (`serf/`, `memberlist/`) are state machines without a clock or sockets; {@linkcode createSerf} connects them to real ones (`net/`).
- * See docs/development/gossip.md for joining, encryption, limits and metrics.
+ * {@linkcode createSerf} has an example, and {@linkcode Serf} documents each call.
  */
 
 import { type Log, silentLog } from "../runtime/lib/log.ts";
