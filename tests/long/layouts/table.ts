@@ -29,8 +29,7 @@ export interface Layout {
 /** What an installed Docker leaves on a machine while no container of its own runs. */
 const IDLE_DOCKER = "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0";
 
-const NFTABLES_CONF =
-  codeBlocks("docs/guides/where-to-run.md").find(({ language }) => language === "nft")!.text;
+const NFTABLES_CONF = codeBlocks("docs/guides/install.md").find(({ language }) => language === "nft")!.text;
 
 /** Returns the router's script that gives the machines in `network`.0/24 the public addresses 198.51.100.`$n`. */
 function oneToOneNat(network: string): string {
@@ -63,7 +62,7 @@ export const LAYOUTS = {
       ip address add 198.51.100.$n/24 dev eth0; ip route add default via 198.51.100.254`,
     address: (n) => `198.51.100.${n}`,
   },
-  /** Dedicated servers in different racks, each with IPv4, IPv6 and the nftables.conf of docs/guides/where-to-run.md. */
+  /** Dedicated servers in different racks, each with IPv4, IPv6 and the nftables.conf of docs/guides/install.md. */
   "host-firewall": {
     interfaces: ["eth0"],
     router: "ip address add fe80::1/64 dev eth0",
