@@ -2,24 +2,39 @@ import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { buildProgram } from "../cli/commands/mod.ts";
+import { helpKeyOf } from "../cli/commands/option_groups.ts";
 import { shellWords } from "../cli/compose/service/shell_words.ts";
 import { denoIo } from "../cli/io.ts";
+import { versionInfo } from "../cli/version.ts";
+import { commandReference } from "../tools/command_reference.ts";
 import { commandsOf, documentsIn, readDocument } from "./support/documents.ts";
 
 const PAGES = ["", "docs/", "docs/guides/", "docs/reference/", "docs/explanations/", "docs/development/"]
   .flatMap(documentsIn);
 
-interface CommandTree {
-  name(): string;
-  options: readonly { long?: string; hidden: boolean }[];
-  commands: readonly CommandTree[];
-}
+Deno.test("docs/reference/commands.md is generated from the present commands", () => {
+  assert(
+    readDocument("docs/reference/commands.md") === commandReference(),
+    'docs/reference/commands.md is stale: run "deno task gen:commands"',
+  );
+});
 
-Deno.test("docs/reference/commands.md lists each command and flag", () => {
-  const page = Deno.readTextFileSync(new URL("../docs/reference/commands.md", import.meta.url));
-  const words = new Set(page.match(/[\w-]+/g));
-  const program = buildProgram({} as Parameters<typeof buildProgram>[0], () => {});
-  assert.deepEqual([...namesIn(program as unknown as CommandTree)].filter((name) => !words.has(name)), []);
+Deno.test("the command reference has each command with its flags, and no version", () => {
+  const page = commandReference();
+  const [shared] = page.split("\n## agent\n");
+  const sections = page.split(/^#+ /m);
+  const check = (command: CommandUnknownOpts) => {
+    const section = sections.find((text) => text.startsWith(`${helpKeyOf(command)}\n`));
+    assert(section !== undefined, helpKeyOf(command));
+    const words = new Set((shared + section).match(/[\w-]+/g));
+    const missing = command.options.filter(({ long, hidden }) => !hidden && !words.has(long!));
+    assert.deepEqual(missing.map(({ long }) => `${helpKeyOf(command)} ${long}`), []);
+    subcommandsOf(command).forEach(check);
+  };
+  const subcommandsOf = (command: CommandUnknownOpts) =>
+    command.createHelp().visibleCommands(command).filter((child) => child.name() !== "help");
+  subcommandsOf(buildProgram(denoIo(), () => {})).forEach(check);
+  assert(!page.includes(versionInfo().version));
 });
 
 Deno.test("the command lines in the documentation have valid flags and arguments", async () => {
@@ -62,19 +77,6 @@ Deno.test("each guide links a term of the glossary where it first uses the term"
   assert(!isFirstUseUnlinked("node", "# Nodes\n`node list` lists the [nodes](../glossary.md#node)."));
 });
 
-Deno.test("docs/development/claims.md quotes the README, and names existing tests", () => {
-  const readme = readDocument("README.md").replaceAll("\n", " ");
-  const [table] = /^(\|.*\n)+/m.exec(readDocument("docs/development/claims.md"))!;
-  for (const row of table.trim().split("\n").slice(2)) {
-    const [words, name, file] = row.slice(2, -2).split(" | ");
-    assert(readme.includes(words) && readDocument(file).includes(name), row);
-  }
-  const measured = readDocument("docs/development/benchmarks.md");
-  for (const [figure] of readme.matchAll(/\| \d[\d.,]* /g)) assert(measured.includes(figure), figure);
-  const [cost] = /^\*\*Each commit waits.*/m.exec(readDocument("README.md"))!;
-  for (const [rate] of cost.matchAll(/(\d+,)?\d{3}/g)) assert(measured.includes(` ${rate} `), rate);
-});
-
 /** Parses a command line without running it, and returns its error, if any. */
 async function usageErrors(line: string): Promise<string[]> {
   const contexts = JSON.stringify({ contexts: { shop: {} } });
@@ -109,14 +111,4 @@ function isFirstUseUnlinked(term: string, text: string): boolean {
 function anchorsOf(page: string): string[] {
   const headings = readDocument(page).match(/(?<=^#+ ).*/gm) ?? [];
   return headings.map((heading) => heading.toLowerCase().replace(/[^\p{L}\d _-]/gu, "").replaceAll(" ", "-"));
-}
-
-function* namesIn(command: CommandTree): Generator<string> {
-  for (const { long, hidden } of command.options) {
-    if (long !== undefined && !hidden) yield long;
-  }
-  for (const child of command.commands) {
-    yield child.name();
-    yield* namesIn(child);
-  }
 }

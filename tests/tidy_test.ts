@@ -170,6 +170,8 @@ const FLOORS: Record<string, readonly string[]> = {
     "contexts",
     "program.ts",
     "help.ts",
+    "help_details.ts",
+    "option_groups.ts",
     "spellings.ts",
   ],
   "runtime": [

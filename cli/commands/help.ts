@@ -1,4 +1,6 @@
 import { type CommandUnknownOpts, Help, type HelpConfiguration, Option } from "@commander-js/extra-typings";
+import { DETAILS } from "./help_details.ts";
+import { groupOptions, helpKeyOf } from "./option_groups.ts";
 
 /** Text of `hypercore --help`. help_test.ts checks that it names every command, and fits into 40 lines of 80 columns. */
 const OVERVIEW = `Usage: hypercore [options] <command>
@@ -52,19 +54,9 @@ const NODE_GROUPS = {
   "Verify and ban nodes:": "identity attest revoke review confirm discard",
   "Help:": "help",
 };
-const CONNECTION_FLAGS = [
-  "context",
-  "api",
-  "api-ca",
-  "api-pin",
-  "token",
-  "grpc-bind-addr",
-  "data-dir",
-  "config",
-];
 
 /** Example command lines for `--help`, by command name. They omit the leading `hypercore`. */
-const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
+export const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   up: ["up", "up --pull always web", "up --from-docker --copies 2 --backup every=1h"],
   deploy: ["deploy", "deploy -f compose.prod.yaml -p shop --dry-run"],
   ps: ["ps", "ps shop", "ps -A"],
@@ -85,50 +77,46 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   "port-forward": ["port-forward db 5432", "port-forward shop/admin 8080:80"],
 };
 
-/** Extra text that `--help` prints after the description of a top-level command. */
-const NOTES: Readonly<Record<string, string>> = {
-  backup: 'If the application is named like one of the commands below, use "backup create NAME".',
-  agent:
-    "Each option can also be set as HYPERCORE_<FLAG>, such as HYPERCORE_DATA_DIR, or in the file given by --config.",
-};
-
 /**
- * Layout of `--help`: an overview for the program itself, and for each command its own flags, then the
- * connection flags, then examples.
+ * Layout of `--help`: an overview for the program itself, and for each command its examples, its subcommands,
+ * its options in groups, and then details.
  */
 export const HELP: HelpConfiguration = {
   minWidthToWrap: 30,
   formatHelp(command, helper) {
     if (command.parent === null) return OVERVIEW;
+    // Commander creates a helper for each text, and does not tell `groupItems` whose items it passes.
+    Object.assign(helper, {
+      groupItems: (_all: unknown, items: Option[] | CommandUnknownOpts[]) =>
+        items[0] instanceof Option
+          ? groupOptions(command, items as Option[])
+          : groupCommands(command, items as CommandUnknownOpts[]),
+    });
     const sections = Help.prototype.formatHelp.call(helper, command, helper).trimEnd().split("\n\n");
     // Move the flags to the end. By default Commander lists subcommands last, where they are easy to miss.
-    const rank = (section: string) => Number(/^(Options|Connection):/.test(section));
-    return `${sections.sort((a, b) => rank(a) - rank(b)).join("\n\n")}\n`;
+    const rank = (section: string) => Number(/^.*:\n {2}-/.test(section));
+    const details = (DETAILS[helpKeyOf(command)] ?? [])
+      .map((paragraph) => helper.boxWrap(paragraph, helper.helpWidth ?? 80));
+    return `${[...sections.sort((a, b) => rank(a) - rank(b)), ...details].join("\n\n")}\n`;
   },
   subcommandTerm: (command) => [command.name(), ...command.aliases()].join(", "),
-  groupItems<T extends CommandUnknownOpts | Option>(_all: T[], items: T[], headingOf: (item: T) => string) {
-    const has = (name: string) => items.some((item) => item.name() === name);
-    const hasOwnGroup = (name: string) =>
-      items.some((item) => item.name() === name && item instanceof Option && item.helpGroupHeading);
-    const groups: [string, string[]][] = items[0] instanceof Option
-      ? has("api")
-        ? [["Options:", []], ["Connection:", CONNECTION_FLAGS.filter((name) => !hasOwnGroup(name))]]
-        : []
-      : has("drain")
-      ? Object.entries(NODE_GROUPS).map(([heading, names]) => [heading, names.split(" ")])
-      : [];
-    const others = items.filter((item) => !groups.some(([, names]) => names.includes(item.name())));
-    return new Map([
-      ...groups.map(([heading, names]) =>
-        [heading, names.flatMap((name) => items.filter((item) => item.name() === name))] as const
-      ),
-      ...Map.groupBy(others, headingOf),
-    ]);
-  },
   commandDescription(command) {
-    if (command.parent?.parent) return command.description();
-    const examples = (EXAMPLES[command.name()] ?? []).map((example) => `\n  hypercore ${example}`).join("");
-    return [command.description(), NOTES[command.name()], examples && `Examples:${examples}`]
-      .filter(Boolean).join("\n\n");
+    const examples = (EXAMPLES[helpKeyOf(command)] ?? []).map((example) => `\n  hypercore ${example}`);
+    return command.description() + (examples.length > 0 ? `\n\nExamples:${examples.join("")}` : "");
   },
 };
+
+/** Sorts the subcommands of `parent` under their headings. */
+function groupCommands(
+  parent: CommandUnknownOpts,
+  commands: readonly CommandUnknownOpts[],
+): Map<string, CommandUnknownOpts[]> {
+  const groups = new Map(
+    Object.entries(parent.name() === "node" ? NODE_GROUPS : {}).map(([heading, names]) => [
+      heading,
+      names.split(" ").flatMap((name) => commands.filter((command) => command.name() === name)),
+    ]),
+  );
+  const grouped = [...groups.values()].flat();
+  return groups.set("Commands:", commands.filter((command) => !grouped.includes(command)));
+}

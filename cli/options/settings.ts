@@ -228,7 +228,7 @@ function textsOf(value: unknown, where: string): string[] {
 }
 
 /** Returns the words that select a command, such as `node leave`. */
-function wordsOf(command: CommandUnknownOpts): string {
+export function wordsOf(command: CommandUnknownOpts): string {
   return command.parent?.parent ? `${wordsOf(command.parent)} ${command.name()}` : command.name();
 }
 

@@ -315,20 +315,22 @@ function addProgramOptions(command: Command) {
     .addOption(
       new Option(
         "--runtime <name>",
-        "container runtime: runc, crun, runsc (gVisor), vm (a microVM), or the name of a containerd runtime",
+        "container runtime: runc, crun, runsc (gVisor), vm (a microVM), or the name of a containerd runtime (default: runc)",
       ),
     )
     .addOption(
       collected(
         "--runtime-option <K=V>",
-        "option for the runtime, e.g. kernel=PATH for --runtime vm",
+        "option for the runtime; vm takes provider=NAME, kernel=PATH, and accelerator=kvm, which forbids emulation",
         parsePair,
       ),
     )
     .addOption(
       new Option(
         "--provider <name>",
-        `run the workload in a microVM with this hypervisor: ${VM_PROVIDERS.join(", ")}`,
+        `run the workload in a microVM with this hypervisor: ${
+          VM_PROVIDERS.join(", ")
+        } (default for --runtime vm: qemu)`,
       ),
     )
     .addOption(
@@ -358,8 +360,14 @@ function addProcessOptions(command: Command) {
       ),
     )
     .option("-w, --workdir <path>", "working directory of the main process")
-    .option("--init", "run an init process that forwards signals and reaps zombies")
-    .option("--stop-signal <signal>", "signal that asks the workload to stop, e.g. SIGQUIT")
+    .option(
+      "--init",
+      "run an init process that forwards signals and reaps zombies; the node needs catatonit or tini",
+    )
+    .option(
+      "--stop-signal <signal>",
+      "signal that asks the workload to stop, e.g. SIGQUIT (default: the image's stop signal, or SIGTERM)",
+    )
     .addOption(
       parsed(
         "--stop-timeout <duration>",
@@ -398,7 +406,7 @@ function addKernelOptions(command: Command) {
     .addOption(
       collected(
         "--ulimit <name=soft[:hard]>",
-        "resource limit (ulimit) for each process, e.g. memlock=-1",
+        "resource limit (ulimit) for each process, e.g. memlock=-1 for no limit",
         parseUlimit,
       ),
     )
@@ -434,7 +442,7 @@ function addKernelOptions(command: Command) {
     .addOption(
       collected(
         "--log-opt <K=V>",
-        "limit the workload's log files, e.g. max-size=10m and max-file=3",
+        "limit the workload's log files, e.g. max-size=10m and max-file=3 (default: the agent's limits)",
         parsePair,
       ),
     )
@@ -451,7 +459,11 @@ function addKernelOptions(command: Command) {
 function addPlacementOptions(command: Command) {
   return command
     .addOption(
-      parsed("--name <name>", "name of the workload, which commands accept in place of its id", parseName),
+      parsed(
+        "--name <name>",
+        "name of the workload, unique in the cluster; commands accept it in place of the id",
+        parseName,
+      ),
     )
     .addOption(collected("-l, --label <K=V>", "label of the workload, which policies can match", parsePair))
     .addOption(
@@ -460,11 +472,11 @@ function addPlacementOptions(command: Command) {
         "placement policy to apply in addition to the cluster's policy: a file, or the name of a policy in the agent's --policy-dir",
       ),
     )
-    .addOption(new Option("--node <name>", "run only on the node with this name or id"))
+    .addOption(new Option("--node <name>", "run only on the node with this name or id, and never fail over"))
     .addOption(
       collected(
         "--constraint <rule>",
-        "run only on nodes whose tags match: key=value, key!=value, key=~regexp, or key alone",
+        "run only on nodes that match key=value, key!=value, key=~regexp, or key alone; the key is a tag, node.name, node.id or node.arch",
         (text) => text,
       ),
     )
@@ -509,7 +521,13 @@ function addResourceOptions(command: Command) {
         parseTtl,
       ),
     )
-    .addOption(parsed("--cpu <count>", "CPU limit in vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
+    .addOption(
+      parsed(
+        "--cpu <count>",
+        "CPU limit in vCPUs, e.g. 2 or 0.5 (default: 1); they are reserved only if you give this flag",
+        parseMilliCpus,
+      ),
+    )
     .addOption(
       parsed(
         "-m, --mem <MiB>",
@@ -541,7 +559,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--disk <bytes>",
-        "size limit of the workload's root file system and of its volumes, e.g. 10g (default: the node's free space)",
+        "size limit of the workload's root file system and of its volumes, at least 16m, e.g. 10g (default: the node's free space)",
         parseBytes,
       ),
     )
@@ -567,7 +585,13 @@ function addResourceOptions(command: Command) {
         parseMount,
       ),
     )
-    .addOption(collected("--tmpfs <path[:options]>", "mount a tmpfs, e.g. /run:exec,size=64m", parseTmpfs))
+    .addOption(
+      collected(
+        "--tmpfs <path[:options]>",
+        "mount a tmpfs, e.g. /run:exec,size=64m (default options: noexec,nosuid,nodev)",
+        parseTmpfs,
+      ),
+    )
     .addOption(
       parsed(
         "--backup <every=…,stores=…,keep=…>",

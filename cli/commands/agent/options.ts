@@ -112,7 +112,7 @@ function addApiOptions(command: Command) {
         "TLS certificate of the gRPC and HTTP APIs (default: self-signed, or no TLS on a loopback address)",
       ),
     )
-    .addOption(new Option("--api-tls-key <file>", "private key of that certificate"))
+    .addOption(new Option("--api-tls-key <file>", "private key of --api-tls-cert"))
     .addOption(
       parsed(
         "--token <token>",
@@ -135,7 +135,7 @@ function addNodeOptions(command: Command) {
     .addOption(
       new Option(
         "--data-mount <dir>",
-        "mount point of the disk that contains --data-dir; the agent waits until it is mounted",
+        "mount point of the disk that contains --data-dir; the agent waits until it is mounted; `install --data-dir` sets this",
       ),
     )
     .addOption(
@@ -253,7 +253,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       collected(
         "--registry-mirror <host=url>",
-        "registry mirror to try before the registry itself",
+        "registry mirror to try before the registry itself, e.g. docker.io=https://mirror.example.org",
         SETTINGS["registry-mirror"].parse,
       ),
     )
@@ -374,7 +374,7 @@ function addProxyOptions(command: Command) {
         "TLS certificate with which the proxy serves workloads on all HTTP ports except 80",
       ),
     )
-    .addOption(new Option("--cluster-tls-key <file>", "private key of that certificate"))
+    .addOption(new Option("--cluster-tls-key <file>", "private key of --cluster-tls-cert"))
     .addOption(
       collected(
         "--proxy-bind-addr <host>",
@@ -437,7 +437,7 @@ function addCertificateOptions(command: Command) {
     .addOption(
       parsed(
         "--hsts <duration>",
-        "tell browsers to use only HTTPS for this long (HSTS), on domains that have a certificate, e.g. 365d",
+        "tell browsers to use only HTTPS for this long (HSTS), on domains that have a certificate, e.g. 365d (default: off)",
         parseHsts,
       ),
     );
@@ -503,7 +503,7 @@ function addMembershipOptions(command: Command) {
     .addOption(
       new Option(
         "--respawn-quorum <rule>",
-        "when to restart a dead node's workloads: only while a majority of the nodes is reachable, or on any side of a network partition",
+        "when to restart a dead node's workloads: only while a majority of the nodes is reachable, or on any side of a network partition, so that a workload can run twice",
       )
         .choices(["majority", "any"] as const).default("majority" as const),
     )

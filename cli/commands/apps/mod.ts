@@ -116,7 +116,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addArgument(
       argument(
         "[revision]",
-        "revision number (default: the previous revision)",
+        "revision number (default: the previous revision that worked)",
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )

@@ -4,6 +4,7 @@
  */
 
 import { Argument, type Command, type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
+import { DEFAULT_HEADING } from "../option_groups.ts";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -331,7 +332,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
 function redirectDataDir(add: CommandUnknownOpts): void {
   const option = add.options.find(({ long }) => long === "--data-dir")!;
   option.description = "data directory of the new node";
-  option.helpGroup("Options:");
+  option.helpGroup(DEFAULT_HEADING);
   add.on("option:data-dir", (path) => {
     add.setOptionValue("newDataDir", path);
     add.setOptionValueWithSource("dataDir", option.defaultValue, "default");
