@@ -1,8 +1,8 @@
 import { type Steps, TrustCluster } from "./trust_cluster.ts";
 
 /**
- * Plays the first table of docs/trust.md. Each file trust/SUBJECT_steps.ts has the steps of one subject, and all share one cluster.
- * `HYPERCORE_STEPS=SUBJECT,…` runs only those.
+ * Plays the actors of docs/trust.md. Each file trust/SUBJECT_steps.ts has the steps of one subject, and all share one cluster.
+ * A step first shows that its action works where it is allowed. `HYPERCORE_STEPS=SUBJECT,…` runs only those subjects.
  */
 
 const DIRECTORY = new URL("./", import.meta.url);
