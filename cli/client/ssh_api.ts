@@ -34,7 +34,7 @@ export interface SshApiOptions extends Pick<Http2ApiOptions, "interceptors"> {
  */
 const connections = new WeakMap<Io, Promise<Http2Api>>();
 
-/** Connects to the agent of a machine through ssh, see docs/explanations/security.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
+/** Connects to the agent of a machine through ssh, see docs/reference/api.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
 export function openSshApi(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {
   if (!connections.has(options.io)) connections.set(options.io, connect(destination, options));
   return connections.get(options.io)!;
