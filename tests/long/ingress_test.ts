@@ -1,4 +1,4 @@
-// The way in with three agents and a client on one LAN: floating addresses, and DNS records in BIND by the program of docs/guides/entry.md.
+// The way in with three agents and a client on one LAN: floating addresses, and DNS records in BIND by the program of docs/guides/domains.md.
 import assert from "node:assert/strict";
 import { debianLayer } from "../support/debian_layer.ts";
 import { codeBlocks } from "../support/documents.ts";
@@ -55,7 +55,7 @@ async function startNameServer(host: TestHost, { dir, stack }: { dir: string; st
   await Deno.copyFile("/usr/sbin/named", `${dir}/named`);
   const named = host.spawn(`${dir}/named`, ["-f", "-n", "1", "-c", `${dir}/named.conf`], { stdin: "null" });
   stack.defer(async () => (named.kill(), void await named.status));
-  const { text } = codeBlocks("docs/guides/entry.md").find(({ text }) => text.includes("| nsupdate"))!;
+  const { text } = codeBlocks("docs/guides/domains.md").find(({ text }) => text.includes("| nsupdate"))!;
   const script = text.replace("ns1.example.org", server).replace("/etc/hypercore", dir);
   await Deno.writeTextFile(program, script, { mode: 0o755 });
   const records = async (name = DOMAIN) => {

@@ -10,7 +10,8 @@ import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 
-const [CREATE_TOKEN, SET_ADDRESS, DEFINE_API, ...CALLS] = commandsOf("docs/guides/untrusted-code.md");
+const [CREATE_TOKEN, SET_ADDRESS, DEFINE_API, ...CALLS] = commandsOf("docs/guides/microvms.md")
+  .filter((command) => !command.startsWith("sudo "));
 const EXAMPLE = new URL("../../../examples/sandbox.py", import.meta.url).pathname;
 const EXEC_SYNC = "/hypercore.v1.WorkloadService/ExecSync";
 /** A machine of the LAN that is no node. */
