@@ -25,7 +25,7 @@ function syslogServer(): Disposable & { port: number; received: string[] } {
 
 /** Runs rsyslog with the configuration of the guide, for the data directory `dir`. */
 async function startRsyslog(dir: string, port: number): Promise<AsyncDisposable> {
-  const config = codeBlocks("docs/guides/logs.md").find(({ language }) => language === "rsyslog")!.text
+  const config = codeBlocks("docs/guides/monitoring.md").find(({ language }) => language === "rsyslog")!.text
     .replace("/var/lib/hypercore", dir).replace("logs.example.com", "127.0.0.1").replace(
       '"514"',
       `"${port}"`,
