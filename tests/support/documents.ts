@@ -20,6 +20,13 @@ export function codeBlocks(path: string): { language: string; text: string }[] {
   );
 }
 
+/** Returns the text of the first code block of a Markdown file that contains `part`. Throws if there is none. */
+export function blockWith(path: string, part: string): string {
+  const block = codeBlocks(path).find(({ text }) => text.includes(part));
+  if (block === undefined) throw new Error(`${path} has no code block with "${part}"`);
+  return block.text;
+}
+
 /** Returns the shell commands of a Markdown file without comments: the lines of `sh` blocks, and those after a prompt in others. */
 export function commandsOf(path: string): string[] {
   return codeBlocks(path).flatMap(({ language, text }) =>

@@ -7,7 +7,7 @@ import { invocation } from "../../e2e/support/deno_args.ts";
 import { joinAddress, step } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { DiskNode } from "../../support/disk_node.ts";
-import { codeBlocks } from "../../support/documents.ts";
+import { blockWith } from "../../support/documents.ts";
 import { ociLayoutTar } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { postgresImage } from "../../support/postgres.ts";
@@ -26,7 +26,7 @@ const PLAIN = `services:
   app: { image: postgres:17, entrypoint: [sleep, 1d], stop_signal: SIGKILL, volumes: [./data:/var/lib/postgresql/data] }
 `;
 const GIT = "git -c user.name=test -c user.email=test@example.com";
-const READ_A_COPY = codeBlocks("docs/guides/mirrors.md").find(({ text }) => text.includes("--sparse"))!.text;
+const READ_A_COPY = blockWith("docs/reference/storage.md", "--sparse");
 
 Deno.test("a covered project outlives its owner's chores, its home and its cluster", async (t) => {
   await using owned = new AsyncDisposableStack();
@@ -150,7 +150,7 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     );
   });
 
-  await chapter("the guide's commands read a copy without any agent", async () => {
+  await chapter("the reference's commands read a copy without any agent", async () => {
     await typed(first, `mkdir /srv/notes; cd /srv/notes; echo '${PLAIN}' >compose.yaml; hypercore up -d`);
     await typed(first, `mkdir ${dir}/offsite; hypercore backup offsite set ${dir}/offsite >${dir}/key`);
     await assert.rejects(

@@ -1,5 +1,6 @@
-/** `make test-long NAME=recovery`: destroys a cluster and recovers it with the commands of docs/guides/offsite.md. */
+/** `make test-long NAME=recovery`: destroys a cluster and recovers it with the commands of docs/guides/backups.md. */
 import assert from "node:assert/strict";
+import { blockWith } from "../../support/documents.ts";
 import { TestLan } from "../../support/lan.ts";
 import { startTarget } from "../../support/offsite_targets.ts";
 import { postgresImage } from "../../support/postgres.ts";
@@ -12,13 +13,11 @@ import { commandLine } from "../../e2e/support/processes.ts";
 /** Long enough for a backup or recovery of a database and its image on a busy machine, milliseconds. */
 const LONG_MS = 600_000;
 const DOCUMENTED_TARGET = "sftp:backup@nas.example.com:/srv/hypercore";
-/** The blocks of shell commands in the documentation, in its order. offsite_restore_test.ts covers the third. */
-const [SET, RECOVER, , RESTORE, PLAIN] = Array.from(
-  Deno.readTextFileSync(new URL("../../../docs/guides/offsite.md", import.meta.url)).matchAll(
-    /```sh\n([^]*?)```/g,
-  ),
-  ([, lines]) => lines,
-);
+const SET = blockWith("docs/guides/backups.md", "backup offsite set");
+const RECOVER = blockWith("docs/guides/backups.md", "backup recover");
+/** offsite_restore_test.ts covers the guide's restore of a whole application. */
+const RESTORE = blockWith("docs/guides/backups.md", "backup offsite restore");
+const PLAIN = blockWith("docs/reference/storage.md", "restic restore");
 
 /** The database has only the volume that its image declares. */
 const COMPOSE = `
