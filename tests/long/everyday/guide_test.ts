@@ -1,11 +1,13 @@
 /**
  * `make test-long NAME=everyday`: moves a project in as the README says, and then runs each block of docs/guides/everyday.md as it is
- * written, with Debian's PostgreSQL 15 and 17. The test prints what the commands have printed.
+ * written, with Debian's PostgreSQL 15 and 17. It also gets a file back, and runs the pipeline of docs/guides/platform.md.
+ * The test prints what the commands have printed.
  *
  * @module
  */
 import assert from "node:assert/strict";
 import { endsWithTime } from "../../../runtime/volumes/names.ts";
+import { commandsOf } from "../../support/documents.ts";
 import { TestLan } from "../../support/lan.ts";
 import { until } from "../../support/until.ts";
 import { ADDRESS, type SiteMachines, untilProtected } from "../../e2e/site/machines.ts";
@@ -187,10 +189,10 @@ async function getFileBack(reader: Reader): Promise<void> {
 }
 
 async function deployFromPipeline(reader: Reader): Promise<void> {
-  const { guide, site } = reader;
+  const { site } = reader;
   await addDeployUser(site);
-  const token = (await site.run(guide.block("token create"))).out.trim();
-  const update = guide.block("hypercore update");
+  const token = (await site.run(pipelineCommand("token create ci "))).out.trim();
+  const update = pipelineCommand("hypercore update");
   const { code, err } = await runInPipeline(site, { script: update, token });
   assert.equal(code, 0, err);
   const api = `export HYPERCORE_API=ssh://deploy@${TestLan.address(0)}`;
@@ -250,6 +252,13 @@ function follow(reader: Reader, part: string): Promise<string> {
 /** Runs the block of the guide that contains `part`, with the time of a backup. `--yes` stands for the reader's answer. */
 function restore(reader: Reader, { part, time }: { part: string; time: string }): Promise<string> {
   return run(reader, reader.guide.block(part).replace(/--at \S+/, `--at ${time} --yes`));
+}
+
+/** Returns the only command of the guide to platforms that contains `part`, with the address of the first node. */
+function pipelineCommand(part: string): string {
+  const found = commandsOf("docs/guides/platform.md").filter((command) => command.includes(part));
+  assert.equal(found.length, 1, `docs/guides/platform.md has ${found.length} commands with "${part}"`);
+  return found[0].replace("10.0.0.1", TestLan.address(0));
 }
 
 /** Returns the time that `hypercore backup` has printed. */
