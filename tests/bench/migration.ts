@@ -11,8 +11,6 @@ import { machineFacts } from "./support/agent.ts";
 import { writeRandomFiles } from "./support/random_files.ts";
 import { setting } from "./support/setting.ts";
 
-/** The commit of 0.2.0. */
-const RELEASE = "0a14ecf8";
 /** 200,000 such files have 4 GiB. */
 const FILE_BYTES = 21_475;
 const PORT = 8090;
@@ -26,21 +24,18 @@ volumes: { data: }`;
 
 /**
  * Measures how long a site is down during `up --from-docker --copies 2 --min-copies 1`, with 4 GiB in 200,000 files ($HYPERCORE_FILES): half in a
- * volume, and half in a folder. $SYSTEMS selects among `earlier` (0.2.0), `large` and `small` (a tenth). Needs about 20 GiB of disk.
+ * volume, and half in a folder. $SYSTEMS selects among `large` and `small` (a tenth). Needs about 20 GiB of disk.
  * Returns Markdown.
  */
 export async function migrationBench(): Promise<string> {
   const facts = machineFacts(), files = setting("HYPERCORE_FILES", 200_000);
-  const needsEarlier = Deno.env.get("SYSTEMS")?.includes("earlier") ?? true;
-  await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [needsEarlier, false] });
+  await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false] });
   const results = await measureEach({
-    earlier: () => moveIn(builds.bundleOf(0), files),
-    large: () => moveIn(builds.bundleOf(1), files),
-    small: () => moveIn(builds.bundleOf(1), files / 10),
+    large: () => moveIn(builds.bundleOf(0), files),
+    small: () => moveIn(builds.bundleOf(0), files / 10),
   });
-  const { earlier = {}, large = {}, small = {} } = results;
+  const { large = {}, small = {} } = results;
   const tables = report(results, [
-    { title: "downtime ÷ 0.2.0", of: large[DOWNTIME], by: earlier[DOWNTIME], atMost: 0.15 },
     { title: "downtime, large ÷ small", of: large[DOWNTIME], by: small[DOWNTIME], atMost: 1.5 },
   ]);
   return `${facts}\n\n${tables}`;

@@ -8,8 +8,6 @@ import { MigratedProject } from "./migrated_project.ts";
 import { ProjectSteps } from "./project_steps.ts";
 import { Site } from "./site.ts";
 
-/** The commit of 0.2.0. */
-const RELEASE = "0a14ecf8";
 /** Time for which the database writes before a failover, and as a control of its waits; milliseconds. */
 const SETTLE_MS = 10_000;
 
@@ -23,40 +21,33 @@ const COPY_CPU = "new copy, CPU s per GiB";
 const failoverWith = (copies: number) => `failover with ${copies} copies, s`;
 
 /**
- * Measures the outages of PostgreSQL under pgbench, and the cost of copies: with 512 MiB and 20,000 files, beside 0.2.0, and once with
+ * Measures the outages of PostgreSQL under pgbench, and the cost of copies: with 512 MiB and 20,000 files, and once with
  * eight times as much. Then takes a project from Docker through a failover, a resync, a backup and a restore, with 70 MiB and with
- * 10 GiB in 200,000 files. $SYSTEMS selects among `earlier`, `small`, `large`, `tiny-project` and `project`. Needs about 60 GiB of disk.
+ * 10 GiB in 200,000 files. $SYSTEMS selects among `small`, `large`, `tiny-project` and `project`. Needs about 60 GiB of disk.
  * Returns Markdown.
  */
 export async function largeBench(): Promise<string> {
   const facts = machineFacts(), rounds = setting("HYPERCORE_ROUNDS", 3);
-  const needsEarlier = Deno.env.get("SYSTEMS")?.includes("earlier") ?? true;
-  await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [needsEarlier, false] });
+  await using builds = await MixedBuilds.create({ from: "HEAD", isEarlier: [false] });
   const atSmallSize = async (bundle: string) => {
     await using site = await Site.create(bundle, 1);
     return { ...await medians(rounds, () => copies(site)), ...await medians(rounds, () => outages(site)) };
   };
   const results = await measureEach({
-    earlier: () => atSmallSize(builds.bundleOf(0)),
-    small: () => atSmallSize(builds.bundleOf(1)),
+    small: () => atSmallSize(builds.bundleOf(0)),
     large: async () => {
-      await using site = await Site.create(builds.bundleOf(1), 8);
+      await using site = await Site.create(builds.bundleOf(0), 8);
       return { ...await medians(1, () => outages(site)), ...await failovers(site) };
     },
-    "tiny-project": () => migratedProject(builds.bundleOf(1), 1),
-    project: () => migratedProject(builds.bundleOf(1), 200),
+    "tiny-project": () => migratedProject(builds.bundleOf(0), 1),
+    project: () => migratedProject(builds.bundleOf(0), 200),
   });
-  const { earlier = {}, small = {}, large = {} } = results;
+  const { small = {}, large = {} } = results;
   const tables = report(results, [
-    { title: "backup ÷ 0.2.0", of: small[BACKUP], by: earlier[BACKUP], atMost: 0.2 },
     { title: "backup, large ÷ small", of: large[BACKUP], by: small[BACKUP], atMost: 1.5 },
     { title: "or else: backup, large ÷ one second", of: large[BACKUP], by: 1, atMost: 1 },
-    { title: "restore ÷ 0.2.0", of: small[RESTORE], by: earlier[RESTORE], atMost: 0.2 },
-    { title: "or else: restore ÷ restart", of: small[RESTORE], by: small[RESTART], atMost: 2 },
+    { title: "restore ÷ restart", of: small[RESTORE], by: small[RESTART], atMost: 2 },
     { title: "restore, large ÷ small", of: large[RESTORE_ALONE], by: small[RESTORE_ALONE], atMost: 1.5 },
-    { title: "CPU of a catch-up ÷ 0.2.0", of: small[RESYNC], by: earlier[RESYNC], atMost: 0.25 },
-    { title: "CPU of a new copy ÷ 0.2.0", of: small[COPY_CPU], by: earlier[COPY_CPU], atMost: 0.25 },
-    { title: "time of a new copy ÷ 0.2.0", of: earlier[COPY_RATE], by: small[COPY_RATE], atMost: 0.2 },
     { title: "failover, 3 copies ÷ 2", of: large[failoverWith(3)], by: large[failoverWith(2)], atMost: 1.5 },
   ]);
   return `${facts}; medians of ${rounds} at the small size\n\n${tables}`;

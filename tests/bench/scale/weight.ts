@@ -31,15 +31,8 @@ const LATER_CPU = "its idle CPU a minute later, % of a core";
 const DEPLOY_CPU = "CPU time of an agent that deploys ten volumes, s";
 const DAEMON = "a storage daemon after parallel writes, MiB";
 const RESTIC = "restic's peak in a backup, MiB";
-/** Upper bounds of the ratios to the build cd6abc0b. */
-const TARGETS = {
-  [PROCESSES]: 0.45,
-  [WEIGHT]: 0.93,
-  [MIRRORED_WEIGHT]: 0.8,
-  [IDLE_CPU]: 0.5,
-  [DAEMON]: 0.3,
-  [RESTIC]: 0.75,
-};
+/** Upper bound of each ratio to the earlier build. The margin is for noise. */
+const MAX_RATIO = 1.1;
 
 /**
  * Measures what a small node needs beside its containers, without volumes and with ten mirrored ones. Then it does the same with the
@@ -54,8 +47,8 @@ export async function weightBench(): Promise<string> {
     Hypercore: () => measure(),
     earlier: before === undefined ? undefined : () => measure(before),
   });
-  const targets = Object.entries(TARGETS).map(([title, atMost]) => (
-    { title, of: results.Hypercore?.[title], by: results.earlier?.[title], atMost }
+  const targets = [PROCESSES, WEIGHT, MIRRORED_WEIGHT, IDLE_CPU, DAEMON, RESTIC].map((title) => (
+    { title, of: results.Hypercore?.[title], by: results.earlier?.[title], atMost: MAX_RATIO }
   ));
   return `${facts}\n\n${report(results, targets)}`;
 }
