@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""sandbox.py SCRIPT: runs a shell script in a microVM of its own, and prints its /tmp/result. See docs/guides/untrusted-code.md."""
+"""sandbox.py SCRIPT: runs a shell script in a microVM of its own, and prints its /tmp/result. See docs/guides/microvms.md."""
 import json, os, sys, uuid
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen

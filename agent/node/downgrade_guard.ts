@@ -1,7 +1,7 @@
 /**
  * Keeps this node from going back to release 0.5.0 once an application or workload exceeds the limits of that release.
  * The guard then raises the version of the data directory, which both `upgrade` and the earlier agent check. See
- * docs/guides/upgrade.md.
+ * docs/guides/maintenance.md.
  *
  * @module
  */

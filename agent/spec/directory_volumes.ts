@@ -1,6 +1,6 @@
 /**
  * Maps bind mounts to the volumes behind an application's managed directories. See
- * docs/explanations/files.md.
+ * docs/explanations/storage.md.
  */
 
 import { posix } from "node:path";

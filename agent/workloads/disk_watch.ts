@@ -101,7 +101,7 @@ interface Measured {
 
 /**
  * Watches the bytes and inodes of the node's disks. Stops a workload permanently if it uses up their reserve, or if its volumes exceed
- * its disk limit. See docs/explanations/containers.md.
+ * its disk limit. See docs/explanations/applications.md.
  */
 export class DiskWatch implements AsyncDisposable {
   readonly #context: WorkloadContext;

@@ -52,7 +52,7 @@ const PROJECT = /^(?:written-)?project:(\/.*)$/;
 /**
  * The host paths, devices, ports and privileges that workloads may use on this node. The entries are the
  * lines of a file in the data directory. The file is read at each check, so a change needs no restart. The
- * API cannot add entries; see docs/explanations/security.md.
+ * API cannot add entries; see docs/trust.md.
  */
 export class Allowlist {
   readonly #file: string;

@@ -59,7 +59,7 @@ export interface OwnDisk {
  * Manages the file systems of containers that have a disk limit. Each is an ext4 image of that size on a loop
  * device. The image is stored in the container's snapshot, so containerd removes or keeps it together with
  * the snapshot. The image contains the overlay's upper directory in `layer/fs`, and generated files such as
- * /etc/hosts in `etc`. See docs/explanations/containers.md.
+ * /etc/hosts in `etc`. See docs/explanations/applications.md.
  */
 export class OwnDisks {
   readonly #dir: string;

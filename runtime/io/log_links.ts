@@ -6,7 +6,7 @@ import { formatLogOwner } from "../contract/logs.ts";
 /**
  * Maintains a directory with a symbolic link `NAME@ID.log` to each container's log. The link names tell log
  * collectors which workload a log belongs to. For a replica of a service, NAME is `APP+SERVICE.N`. For a
- * standalone workload, NAME is its name, or its id if it has no name. See docs/guides/logs.md.
+ * standalone workload, NAME is its name, or its id if it has no name. See docs/guides/monitoring.md.
  */
 export class LogLinks {
   readonly #dir: string;

@@ -135,7 +135,7 @@ export const MAX_JOURNAL_BYTES = 64 << 20;
 
 /**
  * The ext4 data mode, which decides what a crash leaves of writes that were not synced; see "Files after a
- * crash" in docs/explanations/mirrors.md.
+ * crash" in docs/explanations/storage.md.
  *
  * - `ordered`: a file that was replaced by a rename has its old or its new content. A log can end in zeros.
  * - `journaled`: in addition, no log ends in zeros. All data is written twice, and a commit takes more round
@@ -175,7 +175,7 @@ export interface FileSystemState {
 
 /**
  * The method by which the writes of a mounted volume reach all copies. The methods differ in speed, but are
- * equally durable; see docs/explanations/mirrors.md.
+ * equally durable; see docs/explanations/storage.md.
  */
 export interface DataPath {
   /**

@@ -2,7 +2,7 @@
  * Journaling by inode. With the mount option `nodelalloc`, ext4 journals the data of the files that have the
  * flag `+j`, which new files inherit from their directory. The root of a managed directory's image has that flag.
  * An *exempt* directory lacks it, so a database in it commits as fast as on a volume of its own. See "Files after
- * a crash" in docs/explanations/mirrors.md.
+ * a crash" in docs/explanations/storage.md.
  *
  * Changing the flag on a mounted file system needs CAP_SYS_RESOURCE. So an exempt directory is created in
  * {@linkcode UNJOURNALED}, and then renamed into place.

@@ -36,7 +36,7 @@ done`;
 /**
  * A process that flushes a mounted volume soon after a file was closed, renamed or deleted. A database that
  * only writes to its open files causes no flush. The process needs no agent, and exits with the QEMU daemon
- * that provides the volume's block device. See docs/explanations/mirrors.md.
+ * that provides the volume's block device. See docs/explanations/storage.md.
  */
 export class Flusher {
   readonly #daemon: Daemon;

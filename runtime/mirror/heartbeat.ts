@@ -29,7 +29,7 @@ done`;
 /**
  * A process that periodically writes to all in-sync copies of a mounted volume, and records when it sent the
  * latest write that they all answered. The process needs no agent, and exits with the QEMU daemon that
- * provides the volume's block device. See docs/explanations/mirrors.md.
+ * provides the volume's block device. See docs/explanations/storage.md.
  */
 export class Heartbeat {
   readonly #daemon: Daemon;

@@ -1,5 +1,5 @@
 /**
- * The data path of mirrored volumes (`contract.ts`), made of QEMU's block layer. See docs/explanations/mirrors.md.
+ * The data path of mirrored volumes (`contract.ts`), made of QEMU's block layer. See docs/explanations/storage.md.
  *
  * ```text
  * ext4 → loop device → FUSE file → front end ─ NBD → back end: quorum ─┬─ local image

@@ -548,7 +548,7 @@ export class PrimaryStack implements Primary, Disposable {
   /**
    * Lengthens the loop device's request queue while the volume completes writes at a high rate. Shortens it
    * otherwise, so that commits do not wait behind bulk writes. Applies only if commits take one network round
-   * trip; see docs/explanations/mirrors.md. Never throws.
+   * trip; see docs/explanations/storage.md. Never throws.
    */
   async #fitQueue(): Promise<void> {
     const { signal } = this.#calls;

@@ -35,7 +35,7 @@ done`;
 
 /**
  * Keeps a mirror from filling its node's disk, with a process that needs no agent. See
- * docs/explanations/mirrors.md.
+ * docs/explanations/storage.md.
  */
 export class SpaceGuard {
   readonly #daemon: Daemon;

@@ -2,7 +2,7 @@
  * Version stamps, which tell how recent the data of a volume copy is. The stamp is stored in the last sector
  * of the disk image, so that restoring a disk snapshot rolls it back together with the data. The boot sector
  * would not work: it shares a block with the superblock, so ext4 would write old stamps back. See
- * docs/explanations/mirrors.md.
+ * docs/explanations/storage.md.
  *
  * @module
  */

@@ -2,7 +2,7 @@
  * Runs a container in a microVM. The VMM runs in an ordinary container (`supervisor.sh`), and crun runs the
  * workload's container in the guest (`guest/`). `specs.ts` builds the OCI specs of both containers,
  * `drivers.ts` builds the VMM's command line, and `host.ts` finds the required programs on the node.
- * {@linkcode VirtualMachines} connects them to the engine. See docs/explanations/microvms.md.
+ * {@linkcode VirtualMachines} connects them to the engine. See docs/explanations/applications.md.
  */
 
 import { existsSync, readdirSync } from "node:fs";

@@ -28,7 +28,7 @@ interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
 /**
  * Returns a guest's spec in which the container also has access to the devices, modules, cgroups and
  * parameters of the guest's kernel. The capabilities and security profiles stay as the request has set them.
- * See docs/explanations/microvms.md.
+ * See docs/explanations/applications.md.
  */
 export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
   const { bounding, effective, permitted } = (spec.process as ProcessSpec & SpecProcess).capabilities;

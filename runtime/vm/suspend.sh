@@ -1,5 +1,5 @@
 # Part of supervisor.sh: suspends the guest to a file, and resumes it. Only the VMM and virtiofsd exit, so
-# all connections to the guest remain. See docs/explanations/microvms.md.
+# all connections to the guest remain. See docs/explanations/applications.md.
 #
 # The agent writes the events `suspend ORDER ROOM_MIB` and `resume ORDER`, and reads `ORDER STATE [REASON]`
 # from /state/suspension. STATE is busy, suspended, awake (with the reason why the guest was not suspended)

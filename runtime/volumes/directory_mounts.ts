@@ -48,7 +48,7 @@ export interface DirectoryMountsOptions {
  * Mounts the host paths and volume subpaths that containers request, at each start of a task. A runtime would
  * open these sources by path, and other containers can redirect a path with symbolic links. So each source is
  * opened once here, without following links, and the descriptor is mounted at a path that only root can
- * change. See docs/explanations/files.md.
+ * change. See docs/explanations/storage.md.
  */
 export class DirectoryMounts {
   readonly #options: DirectoryMountsOptions;

@@ -37,7 +37,7 @@ export function mustAnswer(
 
 /**
  * Reports whether nothing replaces a service: it has no volumes, and all its replicas are on `stopped` nodes, whose agent was stopped on
- * purpose (docs/reference/failover.md). It then need not answer.
+ * purpose (docs/reference/nodes.md). It then need not answer.
  */
 export function isLeftAlone(
   { volumes, replicas }: { volumes: readonly unknown[]; replicas: readonly { node: number }[] },

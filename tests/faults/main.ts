@@ -1,4 +1,4 @@
-/** The fault test: `deno task faults`, and with `--mixed` `tests/long/upgrades.sh`. See docs/development/fault-test.md. */
+/** The fault test: `deno task faults`, and with `--mixed` `tests/long/upgrades.sh`. See docs/development/testing.md. */
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { seededRandom } from "../../gossip/random.ts";

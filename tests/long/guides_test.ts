@@ -1,12 +1,12 @@
 /**
  * `make test-long NAME=guides`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
- * stand-ins. tests/machine has the commands that install, and recovery/ those of docs/guides/offsite.md.
- * `HYPERCORE_STEPS=networks,jobs` selects pages.
+ * stand-ins. tests/machine has the commands that install, and recovery/ those for offsite backups.
+ * `HYPERCORE_STEPS=networks,backups` selects pages.
  *
  * @module
  */
 import assert from "node:assert/strict";
-import { codeBlocks, commandsOf } from "../support/documents.ts";
+import { blockWith, codeBlocks, commandsOf } from "../support/documents.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { nginxImage } from "../support/nginx.ts";
@@ -36,11 +36,11 @@ const IN_GUESTBOOK = "export COMPOSE_FILE=examples/guestbook/compose.yaml";
 /** It has the image to which the page on the API has updated that service, because `up` would ask before it goes back. */
 const SHOP =
   '{ services: { web: { image: "nginx:2", volumes: ["uploads:/uploads"] } }, volumes: { uploads: {} } }';
-const BACK_UP_UPLOADS = `echo '${SHOP}' >compose.yaml; hypercore up --backup every=1h
-  hypercore exec shop/web sh -c 'mkdir /uploads/2025; echo logo >/uploads/logo.png'; hypercore backup shop
-  hypercore exec shop/web rmdir /uploads/2025`;
+const SECRETS_FILE = blockWith("docs/guides/applications.md", "external: true");
 const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
-const SPAWN_DATABASE = commandsOf("docs/guides/postgresql.md").find((command) => command.includes("spawn"));
+const SPAWN_DATABASE = commandsOf("docs/guides/single-container.md").find((command) =>
+  command.includes("--name db")
+);
 
 const TUTORIALS: Record<string, Tutorial> = {
   "README.md": {
@@ -65,70 +65,75 @@ const TUTORIALS: Record<string, Tutorial> = {
   },
   "docs/reference/workloads.md": {
     before: {
+      "curl ": "until curl -H 'Host: web.example.com' http://127.0.0.1:8080/; do sleep 1; done",
       "gzip": "date >access.log",
-      "cp web:": "hypercore spawn nginx:1 --name web; hypercore exec web mkdir /srv; mkdir html",
+      "cp web:/etc/nginx/nginx.conf": "hypercore exec web mkdir /srv; mkdir html",
       "backup.db": "date >backup.db",
-      "--volume pgdata": "! hypercore inspect db || hypercore stop db",
     },
-    prints: { "curl ": /Welcome to nginx/ },
-    after: "hypercore stop db; hypercore volume remove pgdata",
+    prints: { "curl ": /Welcome to nginx/, "tar -t": /nginx\.conf/ },
   },
-  "docs/guides/cluster.md": { omitted: /node add/, prints: { "node list": /^n3 .* alive/m } },
+  "docs/guides/install.md": {
+    omitted: /install|node add/,
+    prints: { "node list": /^n3 .* alive/m, "join-token": /--join \S+@/ },
+  },
   "docs/guides/applications.md": {
+    omitted: /metrics/,
     before: {
       "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml`,
       "hypercore down": "curl http://10.77.0.2/",
       "deploy.sh": "rm compose.yaml",
       "hypercore deploy": IN_GUESTBOOK,
+      "secret set": "echo s3cret >password.txt",
     },
-    prints: { " ps": /db\.1 .* running/, "apps guestbook": /guestbook: running/ },
-    after: "hypercore remove guestbook --volumes",
-  },
-  "docs/guides/backups.md": {
-    before: {
-      "deploy --backup": `examples/deploy.sh guestbook; ${IN_GUESTBOOK}`,
-      "hypercore up": IN_GUESTBOOK,
-      "backup list shop/web": BACK_UP_UPLOADS,
+    prints: {
+      " ps": /db\.1 .* running/,
+      "apps guestbook": /guestbook: running/,
+      "secret list": /^shop_password .*web/m,
     },
-    prints: { "volume restore": /old-data/ },
-    after:
-      "test -s logo.png; hypercore down --volumes; rm compose.yaml; hypercore remove guestbook --volumes",
-  },
-  "docs/guides/dashboard.md": { prints: { "dashboard": /#login=/ } },
-  "docs/guides/single-container.md": {
-    before: { "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done" },
-    prints: { "curl ": /Welcome to nginx/ },
-    after: `test -z "$(hypercore list --quiet)"`,
-  },
-  "docs/guides/jobs.md": { prints: { "list": /report/ } },
-  "docs/guides/secrets.md": {
-    before: { "secret set": "echo s3cret >password.txt" },
-    prints: { "secret list": /^shop_password .*web/m },
-    after: `echo '${composeFileOf("docs/guides/secrets.md")}' >compose.yaml; hypercore up
+    after: `hypercore remove guestbook --volumes; echo '${SECRETS_FILE}' >compose.yaml; hypercore up
       hypercore exec db cat /run/secrets/shop_password | grep s3cret; hypercore down -v; rm compose.yaml`,
   },
-  "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
-  "docs/guides/postgresql.md": {
+  "docs/guides/backups.md": {
+    // recovery/ runs the commands for offsite backups. `./.env` needs a managed directory.
+    omitted: /offsite|backup recover|\.\/\.env/,
     before: {
-      "spawn": "hypercore node cordon n3",
+      "up --backup": `echo '${SHOP}' >compose.yaml`,
+      "hypercore backup shop":
+        "hypercore exec shop/web sh -c 'mkdir /uploads/2025; echo logo >/uploads/logo.png'",
+      "backup list shop/web": "hypercore exec shop/web rmdir /uploads/2025",
+    },
+    prints: { "volume restore": /old-uploads/ },
+    after: "test -s logo.png; hypercore down --volumes; rm compose.yaml",
+  },
+  "docs/guides/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
+  "docs/guides/single-container.md": {
+    before: {
+      "curl ": "until curl http://127.0.0.1:8080/; do sleep 1; done",
+      "run --rm": `test -z "$(hypercore list --quiet)"`,
+      "stop report": "hypercore list | grep report",
+      "--name db": "hypercore node cordon n3",
       "create table": `hypercore node uncordon n3; ${DATABASE_IS_UP}`,
       "move db": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
       "count(*)": DATABASE_IS_UP,
     },
-    prints: { "count(*)": /1000/ },
+    prints: { "curl ": /Welcome to nginx/, "count(*)": /1000/ },
   },
   // The exit code of `check` depends on this machine's disk.
-  "docs/guides/monitoring.md": { omitted: /check/, prints: { "info": /3 alive/ } },
+  "docs/guides/monitoring.md": {
+    omitted: /check|shop|events/,
+    prints: { "info": /3 alive/, "dashboard": /#login=/ },
+  },
+  // It revokes n3, so it is the last page.
   "docs/guides/maintenance.md": {
-    // clusters/reboots_test.ts runs the script that reboots the machines.
-    omitted: /reboot|boot_id|^set -e|^for node|^done/,
+    // clusters/reboots_test.ts runs the script that reboots the machines, and updates/ the upgrade.
+    omitted: /reboot|boot_id|^set -e|^for node|^done|hypercore upgrade/,
     before: {
       "move web": "hypercore node cordon n3; hypercore spawn nginx:1 --name web; hypercore node uncordon n3",
       "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,
+      "node revoke": "hypercore stop web",
     },
+    prints: { "ssh://": /^n3 .* alive/m },
   },
-  // It revokes n3, so it is the last page.
-  "docs/guides/secure.md": { prints: { "ssh://": /^n3 .* alive/m } },
 };
 
 Deno.test("the commands of the README and the tutorials succeed", async (t) => {

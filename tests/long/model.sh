@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs random sequences of an owner's commands on real nodes, and compares the data with a model. See docs/development/model-test.md.
+# Runs random sequences of an owner's commands on real nodes, and compares the data with a model. See docs/development/testing.md.
 set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
 cd "$root"

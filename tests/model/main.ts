@@ -1,4 +1,4 @@
-/** The long form of the model-based test: `tests/long/model.sh`. See docs/development/model-test.md. */
+/** The long form of the model-based test: `tests/long/model.sh`. See docs/development/testing.md. */
 import { parseArgs } from "node:util";
 import { stopSignal } from "../faults/stop_signal.ts";
 import { ModelCluster } from "./cluster.ts";

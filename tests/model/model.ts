@@ -1,5 +1,5 @@
 /**
- * What an owner expects of a project and its data after each command. This module is pure. See docs/development/model-test.md.
+ * What an owner expects of a project and its data after each command. This module is pure. See docs/development/testing.md.
  *
  * @module
  */

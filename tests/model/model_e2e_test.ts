@@ -1,4 +1,4 @@
-/** The short form of the model-based test. See docs/development/model-test.md. */
+/** The short form of the model-based test. See docs/development/testing.md. */
 import assert from "node:assert/strict";
 import { ModelCluster } from "./cluster.ts";
 import { play } from "./play.ts";

@@ -1,4 +1,4 @@
-/** The three rules in docs/development/model-test.md. */
+/** The three rules in docs/development/testing.md. */
 export type Rule = "one writer" | "expected data" | "working site";
 
 /** A breach of a rule. */

@@ -2,7 +2,7 @@
  * Serves a read-only subset of the Docker Engine API to the services that mount Docker's socket. It shows the
  * whole cluster. containers.ts decides what is listed, events.ts derives events from the changes of that
  * list, and api.ts has the endpoints. runtime/volumes/docker_sockets.ts owns the sockets. See
- * docs/reference/docker-socket.md.
+ * docs/reference/compose.md.
  */
 
 import { create } from "@bufbuild/protobuf";

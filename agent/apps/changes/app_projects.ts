@@ -1,4 +1,4 @@
-/** Keeps the Compose files of each revision, so that a project outlives its machine. See docs/explanations/compose.md. */
+/** Keeps the Compose files of each revision, so that a project outlives its machine. See docs/explanations/applications.md. */
 
 import { createHmac } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";

@@ -27,7 +27,7 @@ export interface AppDirectoriesOptions {
 /**
  * Reads an application's directory record, which says which host directories are stored in volumes and which
  * are excluded. Like the volumes, the record outlives the application. Callers must hold the application's
- * lock. See docs/explanations/files.md.
+ * lock. See docs/explanations/storage.md.
  */
 export class AppDirectories {
   readonly #options: AppDirectoriesOptions;

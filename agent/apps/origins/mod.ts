@@ -2,7 +2,7 @@
  * Prevents a service from accidentally getting old or empty data in place of a volume that was filled from a
  * host path (seeded) or migrated from Docker. mount_rules.ts has the rules, and origin_copies.ts records
  * unfinished copies. Only deployments, rollbacks and jobs are checked; restarts, moves and recoveries are
- * not. See docs/explanations/files.md.
+ * not. See docs/explanations/storage.md.
  */
 
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";

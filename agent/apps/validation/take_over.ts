@@ -1,6 +1,6 @@
 /**
  * Helpers for an application that replaces the containers of another engine, such as Docker. See the protobuf
- * message `TakeOver`, and docs/explanations/compose.md.
+ * message `TakeOver`, and docs/explanations/applications.md.
  */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";

@@ -2,7 +2,7 @@
  * Alerts: a webhook that reports when `hypercore check` finds a problem, and when the problem is resolved.
  * Each alert is sent once per cluster. The live node that comes first in a fixed order of all nodes sends it
  * (notifier.ts), and all members store what was reported (alert_records.ts). See
- * docs/explanations/history.md.
+ * docs/explanations/cluster.md.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";

@@ -1,7 +1,7 @@
 /**
  * History: the cluster's past events, and its incidents described in plain words. Each node records what it
  * learns through gossip (recorder.ts), derives incidents from that (core/tracker.ts), and fetches what it has
- * missed from other nodes. See docs/explanations/history.md.
+ * missed from other nodes. See docs/explanations/cluster.md.
  */
 
 import { HistoryPeerService } from "../../../proto/gen/hypercore/v1/history_pb.ts";

@@ -1,7 +1,7 @@
 /**
  * The handshake between the proxies of two nodes. TLS has already authenticated the server. Deno's listener
  * cannot verify client certificates, so the client instead signs a challenge with the certificate's private
- * key. See "Forwarded requests" in docs/development/protocols.md.
+ * key. See "Forwarded requests" in docs/development/formats.md.
  */
 
 import { nodeModule } from "../../../runtime/deno/modules.ts";

@@ -33,7 +33,7 @@ const CROWDED_FRACTION = 1 / 10;
 
 /**
  * A bounded pool of slots, such as connections, that clients and workloads share fairly
- * (docs/explanations/proxy.md). Anybody may fill the pool.
+ * (docs/explanations/network.md). Anybody may fill the pool.
  *
  * When the pool is full, a newcomer evicts a slot of the heaviest user, which is either a client or a
  * workload. If it is a client, the slot is one with the workload that this client uses most. If it is a

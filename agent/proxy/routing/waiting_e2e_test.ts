@@ -3,7 +3,7 @@ import { until } from "../../../tests/support/until.ts";
 import { appRoute, echo, exchangeRaw, proxyTo, TestUpstream } from "../testing/support.ts";
 
 const COUNT = 10_000;
-/** Maximum growth of the resident memory per waiting request with its connection, as docs/explanations/proxy.md gives it. */
+/** Maximum growth of the resident memory per waiting request with its connection, as docs/explanations/network.md gives it. */
 const MAX_BYTES_EACH = 64 * 1024;
 
 Deno.test("10,000 waiting requests take bounded memory, and none fails for any site", async () => {

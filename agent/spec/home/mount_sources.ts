@@ -1,7 +1,7 @@
 /**
  * Detects changes to the sources of a service's mounts. For each mount, a record called a guard
  * (`GuardedMount`) names the source that currently holds the mount's data, so that a deployment cannot switch
- * away from that data unnoticed. See docs/explanations/files.md.
+ * away from that data unnoticed. See docs/explanations/storage.md.
  */
 
 import { posix } from "node:path";

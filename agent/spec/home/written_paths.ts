@@ -1,6 +1,6 @@
 /**
  * Decides which directories of a managed directory need no data journaling, because only a database writes to
- * them. See "Files after a crash" in docs/explanations/mirrors.md.
+ * them. See "Files after a crash" in docs/explanations/storage.md.
  *
  * @module
  */

@@ -13,7 +13,7 @@ import { clusterGrants, DOCKER_SOCKET } from "../grants.ts";
 
 /**
  * Returns the host privileges that a node must allow in order to run a request. Only administrators may
- * request any of them. The request need not be validated yet. See docs/explanations/security.md.
+ * request any of them. The request need not be validated yet. See docs/trust.md.
  */
 export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   const {

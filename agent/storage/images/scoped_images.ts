@@ -1,6 +1,6 @@
 /**
  * Image operations for tokens with a scope, which may only load, list and remove the builds of their
- * own applications. See docs/explanations/security.md.
+ * own applications. See docs/trust.md.
  *
  * @module
  */

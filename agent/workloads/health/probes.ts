@@ -138,7 +138,7 @@ export interface CommandResult {
 
 /**
  * Long-lived shell in a container that runs the commands of health checks. A fork in this shell costs much less than a new exec
- * process; see docs/explanations/containers.md. Disposal kills the shell and a check in progress.
+ * process; see docs/explanations/applications.md. Disposal kills the shell and a check in progress.
  */
 export class CheckShell implements AsyncDisposable {
   readonly #session: ProcessSession;

@@ -9,7 +9,7 @@
  * - label_routes.ts: finds the routes that a reverse proxy loses, in either direction.
  * - recovery.ts: rolls back or completes a migration that has failed or was interrupted.
  *
- * ../apps/docker_engine/ calls Docker, and blocks projects in it. See docs/explanations/compose.md.
+ * ../apps/docker_engine/ calls Docker, and blocks projects in it. See docs/explanations/applications.md.
  */
 
 export { migrateFromDocker } from "./from_docker/migrate.ts";

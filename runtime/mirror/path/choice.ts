@@ -1,6 +1,6 @@
 /**
  * Determines whether a durable write to a mounted volume takes one or two network round trips to the mirrors,
- * and explains why. See docs/explanations/mirrors.md.
+ * and explains why. See docs/explanations/storage.md.
  *
  * @module
  */

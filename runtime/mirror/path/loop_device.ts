@@ -1,7 +1,7 @@
 /**
  * The loop devices of mirrored volumes. Their queues are kept short, so that commits do not wait behind bulk
  * writes. Queue settings persist after a device is detached, so each mount gets a dedicated device. See
- * docs/explanations/mirrors.md.
+ * docs/explanations/storage.md.
  *
  * @module
  */

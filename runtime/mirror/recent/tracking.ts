@@ -2,7 +2,7 @@
  * Limits the comparison of mirrors after a failover. When a primary dies, two mirrors can differ only in the
  * writes that were in flight. So each mirror records the blocks that it has recently received
  * (export_bitmaps.ts), and the primary regularly tells the mirrors which writes all copies have. A new
- * primary compares only the remaining blocks. See docs/explanations/mirrors.md.
+ * primary compares only the remaining blocks. See docs/explanations/storage.md.
  *
  * @module
  */

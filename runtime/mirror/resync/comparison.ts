@@ -1,6 +1,6 @@
 /**
  * Finds the blocks in which two copies differ. The cost depends on the amount of data, not on the size of the
- * copies. See docs/explanations/mirrors.md.
+ * copies. See docs/explanations/storage.md.
  *
  * QEMU's own records cannot replace this comparison after a crash: persistent bitmaps need qcow2 and a clean
  * close, and `blklogwrites` logs a write only after it has happened.

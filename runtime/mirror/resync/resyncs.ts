@@ -1,7 +1,7 @@
 /**
  * Resyncs the mirrors of a mounted volume. The outdated mirror first starts to receive each new write, and
  * then gets the blocks that it lacks, so one pass suffices even while the volume is being written. See
- * docs/explanations/mirrors.md.
+ * docs/explanations/storage.md.
  *
  * ```text
  * back end: quorum ─┬─ copies in sync

@@ -1,4 +1,4 @@
-/** Power cuts of all disks of a mirrored volume, on the real block store. See docs/development/fault-test.md#power-cuts-of-mirrors. */
+/** Power cuts of all disks of a mirrored volume, on the real block store. See docs/development/testing.md#power-cuts-of-mirrors. */
 import assert from "node:assert/strict";
 import { setTimeout as delay } from "node:timers/promises";
 import { type Random, seededRandom } from "../../../gossip/random.ts";

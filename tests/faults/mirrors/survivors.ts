@@ -1,4 +1,4 @@
-/** A power cut of only the holder of three copies, on the real block store. See docs/development/fault-test.md#power-cuts-of-mirrors. */
+/** A power cut of only the holder of three copies, on the real block store. See docs/development/testing.md#power-cuts-of-mirrors. */
 import assert from "node:assert/strict";
 import { setTimeout as delay } from "node:timers/promises";
 import { type Random, seededRandom } from "../../../gossip/random.ts";

@@ -1,4 +1,4 @@
-/** Hours of load and faults, after which the agents must not have grown: `tests/long/soak.sh`. See docs/development/fault-test.md. */
+/** Hours of load and faults, after which the agents must not have grown: `tests/long/soak.sh`. See docs/development/testing.md. */
 import { parseArgs } from "node:util";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { postgresImage } from "../../support/postgres.ts";

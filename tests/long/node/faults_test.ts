@@ -175,7 +175,7 @@ Deno.test("a killed agent loses no workload, route or log line", async () => {
   );
   const states = new Map((await agent.list()).map((workload) => [workload.id, workload]));
   assert.deepEqual([states.get(kept)!.restarts, states.get(kept)!.generation], [0, 1]);
-  // Later versions forget a task that has ended without them, which looks like a reboot: docs/development/platforms.md.
+  // Later versions forget a task that has ended without them, which looks like a reboot: docs/development/releases.md.
   await using containerd = agent.containerd();
   const restarts = /^v?1\.6\./.test((await containerd.version.version({})).version) ? 1 : 0;
   assert.deepEqual([states.get(ended)!.restarts, states.get(ended)!.generation], [restarts, 2]);

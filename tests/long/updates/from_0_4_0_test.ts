@@ -1,6 +1,6 @@
 /**
  * `make test-long NAME=updates/from_0_4_0`: upgrades a cluster of the real release 0.4.0 node by node while a visitor writes, and
- * checks what docs/guides/upgrade.md says about going back. It needs git's history. The test prints what the commands have printed.
+ * checks what docs/guides/maintenance.md says about going back. It needs git's history. The test prints what the commands have printed.
  *
  * @module
  */

@@ -19,7 +19,7 @@ import { applicationOf, fileOf, runStoreScenario } from "./scenario.ts";
 const USUAL_KEY_BYTES = 80;
 const START_MS = Date.UTC(2030, 0, 1);
 
-/** What docs/development/records.md promises beyond the limits that have a constant. */
+/** What docs/development/formats.md promises beyond the limits that have a constant. */
 const PROMISED = {
   revokedNodes: 4_096,
   volumes: 16_384,

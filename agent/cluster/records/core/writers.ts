@@ -10,7 +10,7 @@ import type { RecordTable } from "./table.ts";
 export type Treatment = "suspended" | "listed" | "kept";
 
 /**
- * What happens to each kind of record when its writer is revoked; docs/explanations/security.md has the
+ * What happens to each kind of record when its writer is revoked; docs/trust.md has the
  * reasons. Kinds that are not listed are quarantined, including API tokens, image names and schedules.
  */
 const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([

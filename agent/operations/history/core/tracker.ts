@@ -51,7 +51,7 @@ interface SubjectMemory {
   update?: StoredIncident[];
 }
 
-/** Derives incidents from successive observations of applications and workloads. See docs/explanations/history.md. */
+/** Derives incidents from successive observations of applications and workloads. See docs/explanations/cluster.md. */
 export class IncidentTracker {
   readonly #subjects = new Map<string, SubjectMemory>();
 

@@ -2,7 +2,7 @@
  * Decides which volumes use ext4 data journaling. When one program syncs a file, ext4 also makes the new
  * length of another program's log durable, but not the appended data. After a crash, that log ends in zeros,
  * and Redis refuses to start. Only journaling the data prevents this. It slows commits down, so a volume with
- * a single writer does not use it. See "Files after a crash" in docs/explanations/mirrors.md.
+ * a single writer does not use it. See "Files after a crash" in docs/explanations/storage.md.
  *
  * @module
  */

@@ -4,7 +4,7 @@
  * reverse. Neither copy is then overwritten with the other.
  *
  * A disputed mirror stays in service as long as it is in sync. Afterwards its file is kept as a separate
- * volume, and a new copy replaces it. See docs/explanations/mirrors.md.
+ * volume, and a new copy replaces it. See docs/explanations/storage.md.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
  * Computes the size of a volume that was given no size. Its file system is sparse, and as large as the disks
- * of its copies allow. See docs/explanations/mirrors.md.
+ * of its copies allow. See docs/explanations/storage.md.
  *
  * @module
  */

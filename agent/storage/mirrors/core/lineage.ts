@@ -2,7 +2,7 @@
  * Detects stale and diverged copies of a volume. Each copy stores the version of its data (its stamp), and
  * the volume's replicated state stores the history of its mounts (the lineage). Comparing them shows which
  * copy was rolled back by a disk snapshot, and which has writes that the volume lacks. See
- * docs/explanations/mirrors.md.
+ * docs/explanations/storage.md.
  *
  * The counters of copies in sync can differ by one, because the primary may crash while it writes a stamp.
  *

@@ -1,6 +1,6 @@
 /**
  * Chooses the journaling of a mirrored volume, and exempts the directories of databases in a managed directory. See
- * "Files after a crash" in docs/explanations/mirrors.md.
+ * "Files after a crash" in docs/explanations/storage.md.
  *
  * @module
  */

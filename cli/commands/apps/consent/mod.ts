@@ -1,6 +1,6 @@
 /**
  * Obtains the user's consent to what a project accesses outside its directory or application; see
- * docs/explanations/compose.md. review.ts finds the new accesses, and writers.ts checks whether a workload
+ * docs/explanations/applications.md. review.ts finds the new accesses, and writers.ts checks whether a workload
  * could have written the files that request them. Only {@linkcode grantConsent} asks the user and stores the
  * answer.
  */

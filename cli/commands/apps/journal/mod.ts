@@ -1,7 +1,7 @@
 /**
  * Makes a deployment that stops services or containers safe against losing its terminal or process. Each
  * change is first written to a journal (files.ts), from which undo.ts can reverse it. If the command dies, a
- * cleanup process does the undo (cleanup_process.ts). See docs/explanations/compose.md.
+ * cleanup process does the undo (cleanup_process.ts). See docs/explanations/applications.md.
  */
 
 import { resolve } from "node:path";

@@ -1,6 +1,6 @@
 /**
  * Plans the conversion of directories to managed directories. directories_to_manage.ts chooses them, and
- * ../data/managed_directories.ts carries out the plan. See docs/explanations/files.md.
+ * ../data/managed_directories.ts carries out the plan. See docs/explanations/storage.md.
  */
 
 import { existsSync } from "node:fs";

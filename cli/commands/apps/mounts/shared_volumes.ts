@@ -2,7 +2,7 @@
  * Handles volumes that several Docker projects shared before they were migrated. Each volume belongs to the
  * application that was migrated first, and is mounted beside the data directory on that application's home
  * node. The other applications bind-mount that path, like any managed directory. See
- * docs/guides/several-projects.md.
+ * docs/guides/moving-in.md.
  */
 
 import { join } from "node:path";

@@ -2,7 +2,7 @@
  * Migrates projects from Docker Compose into the cluster: `up --from-docker`. migrate.ts has the steps.
  * group_migration.ts finds the projects that must migrate together, and survey.ts plans each migration with the
  * rules in choices.ts. docker_move.ts does Docker's part, and undo.ts reverses that part. See
- * docs/explanations/compose.md.
+ * docs/explanations/applications.md.
  */
 
 import { create } from "@bufbuild/protobuf";

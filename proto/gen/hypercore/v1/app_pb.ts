@@ -107,7 +107,7 @@ export const ApplicationSchema: GenMessage<Application> = /*@__PURE__*/
 
 /**
  * An application's managed directories, and other facts about its data. Also the record "app-folders/NAME",
- * which outlives the application. See docs/explanations/files.md.
+ * which outlives the application. See docs/explanations/storage.md.
  *
  * @generated from message hypercore.v1.AppFolders
  */

@@ -113,7 +113,7 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_node_folder, 2);
 
 /**
- * Copies directories of the called node into new volumes on the same node; see docs/explanations/files.md.
+ * Copies directories of the called node into new volumes on the same node; see docs/explanations/storage.md.
  * Only root on that node may call this service. Implemented in agent/storage/volumes/node_directory_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService
