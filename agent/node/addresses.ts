@@ -43,8 +43,8 @@ export interface NodeAddressesOptions {
 
 /**
  * Tracks the IP addresses of this machine. If the node's address was chosen automatically and the machine
- * gets a different one, announces the new address. If an address that was set by a flag disappears, logs an
- * error, because only the operator can choose another.
+ * gets a different one, announces the new address without a restart, which would close all the agent's ports.
+ * If an address that was set by a flag disappears, logs an error, because only the operator can choose another.
  */
 export class NodeAddresses implements AsyncDisposable {
   readonly #log: Log;

@@ -194,7 +194,8 @@ export function parseAllowance(text: string): string {
 
 /**
  * Restricts the allowlist entry `what` to one application. Returns the entry unchanged if `application` is
- * not given.
+ * not given. An entry has the application's name instead of its id, because `down` and `up` from another
+ * machine must find a directory again, as they find the volumes.
  */
 export function entryFor(application: string | undefined, what: string): string {
   return application ? `app:${application}:${what}` : what;

@@ -153,7 +153,10 @@ async function repairIfDamaged(
   );
 }
 
-/** Syncs the files of a layer to the disk, and returns the labels of its snapshot. */
+/**
+ * Syncs the files of a layer to the disk, and returns the labels of its snapshot. containerd does not sync the
+ * layers that it unpacks, so a power cut could leave their files empty.
+ */
 async function settle(dir: string | undefined, signal?: AbortSignal): Promise<Record<string, string>> {
   if (dir === undefined) return await syncFileSystem(undefined, signal).then(() => ({}));
   const [fingerprint] = await allDone([fingerprintOf(dir, signal), syncLayer(dir, signal)]);

@@ -99,7 +99,8 @@ export class LogFile {
 
   /**
    * Returns the current end offset of the log and the time of the last write. If the log has grown, also
-   * stores this pair on disk. The timestamps of log lines are derived from the stored pairs.
+   * stores this pair on disk. The timestamps of log lines are derived from the stored pairs, because adding a
+   * time to each line would need a program between the container and its log file.
    */
   async mark(): Promise<LogMark> {
     const newest = this.newest();

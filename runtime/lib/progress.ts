@@ -45,7 +45,8 @@ export interface ProgressOptions {
 
 /**
  * Runs work of unbounded duration, as long as it makes progress. If the counter stays unchanged for `idleMs`,
- * aborts the signal of `work` and throws `timeout`, without waiting for `work` to finish.
+ * aborts the signal of `work` and throws `timeout`, without waiting for `work` to finish. Any fixed deadline
+ * would be too short for some amount of data on some link.
  */
 export async function whileProgressing<T>(
   work: (signal: AbortSignal) => Promise<T>,

@@ -142,6 +142,7 @@ resume_guest() {
   local now
   exec {now}< <(hash_mounts)
   read_file || refuse "the file with its memory is damaged"
+  # If a mounted file has changed, the guest's caches would be wrong, so the guest must boot instead.
   [[ $(cat <&"$now") == "$mounts_hash" ]] || refuse "a volume or another mounted file has changed"
   exec {now}<&-
   # Delete the file with the guest's saved memory, and its encryption key, before the guest runs. This

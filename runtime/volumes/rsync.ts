@@ -307,7 +307,8 @@ export function isOnlyFrozen(
  * rsync skips a file if its size and modification time are the same on both sides. But programs can set
  * modification times, rename files with equal size and time, or write to memory-mapped pages. So the sender
  * lists its changes by the inode change time (ctime), which no program can set. Renaming a directory does not
- * change the ctime of its files, so the inode numbers of directories are compared too.
+ * change the ctime of its files, so the inode numbers of directories are compared too. Comparing all content
+ * instead would make the downtime grow with the volume.
  *
  * One sequence goes unnoticed. During a run, a directory is swapped with another that has the same file
  * names. Before the next run, it is swapped back and gains or loses an entry. Only a snapshot of the file

@@ -21,7 +21,8 @@ export interface SingleWorkersOptions {
 
 /**
  * Returns the value of `AppRevision.single_workers`: the services whose single replica the revision starts, and
- * whose present replicas receive no traffic.
+ * whose present replicas receive no traffic. The revision stores the result, so that every controller follows
+ * the same order, also in a rollback.
  */
 export async function findSingleWorkers(
   application: string,
@@ -35,6 +36,7 @@ export async function findSingleWorkers(
     if (service !== undefined && serviceExpectsTraffic(service)) return true;
     // A replica with data stops first in any case, so its node need not be asked.
     if (hasData(asBindMounts(sourceRequest!))) return true;
+    // Many servers declare no port, because only other services call them.
     const listening = nodeId === ownId
       ? await manager.findListeners([id])
       : await findListeners([id], { nodeId, network, signal });

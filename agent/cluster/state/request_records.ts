@@ -40,6 +40,9 @@ interface Decoded extends StoredInstance {
  * Manages the encrypted records "request/NODE/N", which hold the spawn requests of workloads that can fail
  * over. N is the node's lowest unused number, so a new record overwrites the tombstone of an old one. A node
  * therefore never has more keys than its peak number of workloads.
+ *
+ * The requests contain secrets, which gossip must not carry. Every member stores them on disk, because copies
+ * in memory would be gone after a power failure of the whole site.
  */
 export class RequestRecords implements StoredRequests {
   readonly #options: RequestRecordsOptions;

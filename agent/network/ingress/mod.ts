@@ -55,7 +55,7 @@ export interface IngressOptions {
   proxy: Pick<Proxy, "unattendedMs">;
   /**
    * Reports whether this node can write to disk, start containers, run the proxy, and reach the workloads of
-   * other nodes.
+   * other nodes. A node that cannot write to disk could not store the routes of later deploys.
    */
   isHealthy: () => boolean;
   /** Reports whether this node is the home node of any application. */

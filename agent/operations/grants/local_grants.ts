@@ -65,7 +65,7 @@ export class LocalGrants {
     ];
   }
 
-  /** Implements `NodeGrantService.Withdraw`. */
+  /** Implements `NodeGrantService.Withdraw`. Any member may call it, because removing an entry gives it nothing. */
   async withdraw(
     { application, needed, otherServices, isPurge }: Omit<WithdrawNodeGrantsRequest, "$typeName">,
   ): Promise<{ grants: string[] }> {

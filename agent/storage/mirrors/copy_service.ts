@@ -196,7 +196,8 @@ export function copyService(
 /**
  * Throws `precondition` for a copy that must not be overwritten: one that has writes which the volume lacks
  * (diverged), or that may have intact blocks which are damaged on the primary (disputed).
- * `file_maintenance.ts` sets such a copy aside, and the primary then requests a new one.
+ * `file_maintenance.ts` sets such a copy aside, and the primary then requests a new one. The whole image
+ * is kept, because single blocks are of no use without their file system.
  */
 async function refuseDiverged(mirror: Mirror, { id, value }: { id: string; value: Register }): Promise<void> {
   const isKept = isDisputed(value, id) && !mirrorsInSync(value).some((copy) => copy.id === id);

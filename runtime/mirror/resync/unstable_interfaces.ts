@@ -38,7 +38,8 @@ interface SchemaEntry {
 
 /**
  * Returns the reason why resyncs would fail with this qemu-storage-daemon, or undefined if its QMP schema has
- * everything that they need.
+ * everything that they need. The check runs ahead of time, because months can pass between an upgrade of QEMU
+ * and the next resync. A node that fails it keeps its copies, because only a primary needs these interfaces.
  */
 export async function checkInterfaces(program: string): Promise<string | undefined> {
   try {

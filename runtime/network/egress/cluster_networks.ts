@@ -1,6 +1,7 @@
 /**
  * The nft sets with the public networks of the cluster's machines. Internet-only containers cannot reach
- * these networks.
+ * these networks. Blocking private addresses is not enough, because nodes can have public addresses, and a LAN
+ * with IPv6 has no private range.
  */
 
 import ipaddr from "ipaddr.js";

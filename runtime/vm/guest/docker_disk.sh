@@ -1,7 +1,7 @@
 #!/bin/sh -e
 # docker-disk DIRECTORY: gives Docker in a guest an ext4 file system for its data, because overlayfs cannot
 # write to virtiofs. The ext4 image is a file in the shared DIRECTORY, and is mounted over that directory.
-# The host never mounts the image.
+# The host never mounts the image, so that its kernel never parses a file system that a guest has written.
 #
 # The image starts small and grows on demand, because backups and moves between nodes would read and send
 # even its unused parts.

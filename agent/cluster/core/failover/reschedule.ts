@@ -459,6 +459,7 @@ export class Evacuations {
     }
   }
 
+  /** A service waits for its dependencies before its takeover begins, so that it holds up no other application. */
   #awaitsDependency(each: Evacuation): boolean {
     const { nowMs } = this.#context;
     const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);

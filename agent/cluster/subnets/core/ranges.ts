@@ -5,7 +5,8 @@ import { cidrAt, rangeOf } from "./address_range.ts";
 /** Subnet of a cluster's first node, unless the machine already has a route to this network. */
 export const DEFAULT_SUBNET = "192.168.127.0/24";
 /**
- * Default subnet pool, with space for 4,096 subnets of the default size. See docs/explanations/network.md.
+ * Default subnet pool, with space for 4,096 subnets of the default size. It avoids the default networks of
+ * Docker, Podman, Kubernetes, Tailscale and most clouds.
  */
 export const DEFAULT_POOL = "10.48.0.0/12";
 /** The subnet pools to try, in this order, unless an operator has set a pool. */

@@ -23,7 +23,7 @@ export const GRACE_MS = 3_000;
 /**
  * Time after which a volume's primary drops its unresponsive mirrors, even if no third node has confirmed
  * that they are at fault, in milliseconds. This is safe, because a mirror that could take over would have
- * done so by then.
+ * done so by then. Without this limit, waiting for a verdict could cause a lasting outage.
  */
 export const PATIENCE_MS = 60_000;
 /** Fractions of lost probes: a link is good up to `GOOD_LOSS`, and bad from `BAD_LOSS` on. */

@@ -32,8 +32,9 @@ export interface SeededPath {
 
 /**
  * Returns the host paths whose files must still be copied into their volumes (seeded). Throws {@linkcode
- * CommandError} if a path's files have changed since they were copied. A path without any files, as in a
- * fresh Git clone, does not count as changed.
+ * CommandError} if a path's files have changed since they were copied, because a deploy could only ignore the
+ * change or overwrite the service's data. A path without any files, as in a fresh Git clone, does not count as
+ * changed.
  */
 export async function planSeeding(
   paths: readonly SeededPath[],
