@@ -137,7 +137,9 @@ Deno.test("a request without a valid URL form is refused", async () => {
 Deno.test("an exception in the application affects only its request", async () => {
   const address = { host: "127.0.0.1", port: 0 };
   const failing = new Hono<{ Bindings: Bindings }>().get("/", (c) => c.text("page")).get("/fail", () => {
-    throw "no Error, which Hono does not take";
+    throw new Error("a fault");
+  }).onError((error) => {
+    throw error;
   });
   await using listener = await listenHttp(failing, { address, log: silentLog });
   const { port } = listener.address;

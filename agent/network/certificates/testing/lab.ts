@@ -1,3 +1,4 @@
+import { joinNote } from "../../../cluster/state/cluster_events.ts";
 import { X509Certificate } from "node:crypto";
 import type { Record } from "../../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../../runtime/lib/log.ts";
@@ -171,7 +172,10 @@ export class Lab {
             : Promise.resolve(new Response(this.secureResponse)),
       },
       addressesOf: () => this.nodeAddresses,
-      events: { emit: (_node, event) => void (event?.case === "note" && notes.push(event.value)) },
+      events: {
+        emit: (_node, event, options) =>
+          void (event?.case === "note" && notes.push(joinNote(event.value, options?.privateReason))),
+      },
       nowMs: () => this.nowMs,
       signal,
       log: silentLog,
