@@ -22,7 +22,13 @@ Deno.test("the commands of the built small programs load none of Node's modules"
       list: () => ({ states: [{ workloads: [{ id: "w1", sourceRequest: { replica, publish } }] }] }),
     },
     logs: { async *read() {} },
-    volumes: { list: () => ({}) },
+    volumes: {
+      list: () => ({}),
+      async import(requests) {
+        await Array.fromAsync(requests);
+        return { node: "n1" };
+      },
+    },
     images: { listImages: () => ({}) },
     secrets: { list: () => ({}) },
     workloads: {
@@ -59,6 +65,7 @@ Deno.test("the commands of the built small programs load none of Node's modules"
     "inspect web",
     "events --since 1h --until 0s",
     "volume ls",
+    "volume create data --json",
     "image list",
     "secret list",
   ];

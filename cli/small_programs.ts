@@ -8,7 +8,8 @@ export const SMALL_PROGRAMS: Readonly<Record<string, readonly string[]>> = {
   everyday: ["list", "ps", "logs", "exec"],
   simple: [
     ...["attach", "cp", "extend", "inspect", "port-forward", "stats", "events"],
-    ...["node list", "node ls", "image list", "image ls", "volume inspect", "volume list", "volume ls"],
+    ...["node list", "node ls", "image list", "image ls"],
+    ...["volume create", "volume inspect", "volume list", "volume ls"],
     ...["audit", "certificates", "token", "context", "login", "logout", "secret", "settings", "webhook"],
   ],
 };

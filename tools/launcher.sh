@@ -153,7 +153,8 @@ case ${1:-} in
   audit | certificates | token | context | login | logout | secret | settings | webhook) small=simple ;;
 esac
 case "${1:-} ${2:-}" in
-  "node list" | "node ls" | "image list" | "image ls" | "volume inspect" | "volume list" | "volume ls") small=simple ;;
+  "node list" | "node ls" | "image list" | "image ls") small=simple ;;
+  "volume create" | "volume inspect" | "volume list" | "volume ls") small=simple ;;
 esac
 [ -z "$small" ] || flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-$small
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.

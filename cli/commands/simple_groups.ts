@@ -20,6 +20,14 @@ export const SIMPLE_GROUPS: readonly CommandGroup[] = [
     load: async () => (await import("./volumes/listing.ts")).addVolumeListing,
   },
   {
+    names: ["volume create"],
+    async load() {
+      const { addVolumeListing } = await import("./volumes/listing.ts");
+      const { addVolumeCreate } = await import("./volumes/declare_create.ts");
+      return (program, io, finish) => addVolumeCreate(addVolumeListing(program, io, finish), io, finish);
+    },
+  },
+  {
     names: ["audit", "certificates", "token"],
     load: async () => (await import("./access/mod.ts")).addAccessCommands,
   },

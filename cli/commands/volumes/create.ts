@@ -4,7 +4,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
-import { importVolume } from "./volume.ts";
+import { importVolume } from "./import.ts";
 
 /** Size of a tar archive without files, which consists of two blocks of zeros. */
 const EMPTY_ARCHIVE_BYTES = 1_024;

@@ -1,4 +1,4 @@
-/** Declares `volume list` and `volume inspect`. They are separate from mod.ts, because cli/simple.ts contains only these. */
+/** Declares `volume list` and `volume inspect`. They are separate from mod.ts, because cli/simple.ts contains them. */
 
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";

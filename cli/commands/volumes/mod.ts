@@ -11,6 +11,7 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup_time.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
+import { addVolumeCreate, newVolumeCommand } from "./declare_create.ts";
 import { addVolumeListing } from "./listing.ts";
 
 /** Adds the commands for volumes and their backups. */
@@ -78,29 +79,12 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeExport } = await import("./volume.ts");
       finish(await volumeExport(name, options, io));
     });
-  newVolumeCommand(volume, "create").description(
-    "create an empty volume, such as an external one of a Compose file",
-  )
-    .action(async (name, options) => {
-      const { volumeCreate } = await import("./create.ts");
-      finish(await volumeCreate(name, options, io));
-    });
+  addVolumeCreate(volume, io, finish);
   newVolumeCommand(volume, "import").description("create a volume from a tar archive on standard input")
     .action(async (name, options) => {
       const { volumeImport } = await import("./volume.ts");
       finish(await volumeImport(name, options, io));
     });
-}
-
-/** Adds a subcommand that creates a volume on a node. */
-function newVolumeCommand(volume: Command, name: string) {
-  return clientCommand(volume, name)
-    .argument("<name>", "name of the new volume")
-    .option(
-      "--node <node>",
-      "node on which to create the volume (default: the node that you are connected to)",
-    )
-    .addOption(jsonOption());
 }
 
 function addCopyCommands(volume: Command, io: Io, finish: Finish): void {

@@ -4,7 +4,7 @@ import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
-import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
+import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -12,10 +12,8 @@ import { writeArchive } from "../../output/archive.ts";
 import { formatLines, formatTime, printable } from "../../output/mod.ts";
 import { BACKING_UP, showProgress } from "../../client/operations.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
+import { importVolume } from "./import.ts";
 import { findVolume } from "./paths.ts";
-
-/** Maximum size of an archive chunk in an upload, in bytes. */
-const CHUNK_BYTES = 262_144;
 
 /**
  * Runs `hypercore volume remove NAME…`. With `--backups`, deletes only the backups. Prints a line per volume,
@@ -175,28 +173,4 @@ export async function volumeImport(
   await io.out(options.json ? `${JSON.stringify({ name, node })}\n` : `${name}  ${node}\n`);
   await printDone(`Imported the archive as the volume "${name}" on ${node}.`, io, options);
   return exitCode.ok;
-}
-
-/** Creates a volume with the files of a tar archive. Returns the name of the node that stores the volume. Throws CommandError. */
-export async function importVolume(
-  { name, node, archive }: { name: string; node?: string; archive: AsyncIterable<Uint8Array> },
-  { api, interrupt, verb = "import" }: { api: Api; interrupt: Interrupt; verb?: string },
-): Promise<string> {
-  const requests = messages({ name, node: node ?? "" }, archive as AsyncIterable<Uint8Array<ArrayBuffer>>);
-  const answer = await api.client(VolumeService).import(requests, interrupt.callOptions)
-    .catch(api.failure(`Cannot ${verb} volume "${name}"`, interrupt));
-  return answer.node;
-}
-
-async function* messages(
-  start: { name: string; node: string },
-  archive: AsyncIterable<Uint8Array<ArrayBuffer>>,
-) {
-  yield { request: { case: "start" as const, value: start } };
-  for await (const data of archive) {
-    for (let at = 0; at < data.length; at += CHUNK_BYTES) {
-      yield { request: { case: "data" as const, value: data.subarray(at, at + CHUNK_BYTES) } };
-    }
-  }
-  yield { request: { case: "end" as const, value: true } };
 }

@@ -13,7 +13,7 @@ import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { withElapsedTime } from "../../../output/elapsed_time.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
-import { importVolume } from "../../volumes/volume.ts";
+import { importVolume } from "../../volumes/import.ts";
 import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import { copiesOf, minCopiesOf, protectionOf } from "../deployment/protection.ts";

@@ -90,7 +90,7 @@ export async function seedPaths(
 ): Promise<void> {
   const { application, volumeNodes, api, interrupt: { signal }, io } = options;
   if (paths.length === 0) return;
-  const { importVolume } = await import("../../volumes/volume.ts");
+  const { importVolume } = await import("../../volumes/import.ts");
   const nodes = await nodesOfVolumes(api);
   const templates = application.services.map(({ template }) => template!);
   for (const each of paths) {
