@@ -1,6 +1,7 @@
 /** HTTP `GET` and `PUT` of a single file inside a workload. The HTTP body is the file's raw content. */
 
 import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
+import { SpentBuffers } from "../../../runtime/deno/spent_buffers.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -27,6 +28,9 @@ const DOWNLOAD_HEADERS = {
   // Closing the connection lets the client detect a truncated body.
   "connection": "close",
 };
+
+/** Shared by all transfers, because they fill the same heap. */
+const spent = new SpentBuffers();
 
 /**
  * Responds with the content of a workload's file. If reading fails after the first chunk, the connection is
@@ -64,7 +68,10 @@ export async function download(
       const part = await next().catch((error) =>
         log.debug("a download was interrupted", { error: String(error) })
       );
-      if (part && !part.done) return controller.enqueue(part.value.data);
+      if (part && !part.done) {
+        spent.add(part.value.data.length);
+        return controller.enqueue(part.value.data);
+      }
       await end();
       controller.close();
     },
@@ -114,6 +121,7 @@ async function* watchPauses(
   try {
     for await (const chunk of chunks) {
       clearTimeout(timer);
+      spent.add(chunk.length);
       yield chunk;
       timer = setTimeout(onStall, MAX_UPLOAD_PAUSE_MS);
     }
