@@ -207,14 +207,14 @@ const FIRST_SYMBOL = new Int32Array(MAX_BITS + 2);
 const SYMBOLS = buildCode();
 
 function buildCode(): Uint16Array {
-  const lengths = [...LENGTHS].map((digit) => parseInt(digit, 36));
   const symbols: number[] = [];
   for (let bits = 1, code = 0; bits <= MAX_BITS + 1; bits++, code *= 2) {
     FIRST_CODE[bits] = code;
     FIRST_SYMBOL[bits] = symbols.length;
-    lengths.forEach((length, symbol) => {
-      if (length === bits) symbols.push(symbol);
-    });
+    const digit = bits.toString(36);
+    for (let symbol = LENGTHS.indexOf(digit); symbol !== -1; symbol = LENGTHS.indexOf(digit, symbol + 1)) {
+      symbols.push(symbol);
+    }
     code += symbols.length - FIRST_SYMBOL[bits];
   }
   return Uint16Array.from(symbols);

@@ -1,12 +1,6 @@
 /** A value in a command line: one word, or a list of words. */
 type Words = string | number | bigint | readonly (string | number)[];
 
-/** A word that no shell interprets. zsh expands a leading `=`. */
-const PLAIN = /^(?!=)[\p{L}\p{M}\p{N}_/.,:=@%+-]+$/u;
-
-/** Characters that a terminal would obey or hide. A line feed is excepted, because `$(…)` drops it. */
-const INVISIBLE = /(?:(?!\n)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])+/gu;
-
 /**
  * Builds a command for a POSIX shell, to print as advice or to run. The template's own text is shell syntax, and stays as it is. Each
  * value reaches the program as one word, and each list as its words, whatever they contain. Plain words get no quotes.
@@ -30,10 +24,15 @@ export function commandLine(syntax: TemplateStringsArray, ...values: readonly Wo
   return line;
 }
 
+/** Quotes a word if it needs that. The patterns are local, because creating their Unicode classes would delay every start. */
 function quote(word: string): string {
-  if (PLAIN.test(word)) return word;
+  // A word that no shell interprets. zsh expands a leading `=`.
+  const plain = /^(?!=)[\p{L}\p{M}\p{N}_/.,:=@%+-]+$/u;
+  if (plain.test(word)) return word;
+  // Characters that a terminal would obey or hide. A line feed is excepted, because `$(…)` drops it.
+  const invisible = /(?:(?!\n)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}])+/gu;
   const inQuotes = word.replaceAll("'", "'\\''").replace(
-    INVISIBLE,
+    invisible,
     (text) => `'"$(printf '${octal(text)}')"'`,
   );
   return `'${inQuotes}'`;
