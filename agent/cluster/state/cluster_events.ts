@@ -1,5 +1,5 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { WorkloadChange } from "../core/workload_change.ts";
 

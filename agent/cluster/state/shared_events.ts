@@ -1,5 +1,5 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
-import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { storedEvent, withoutReason } from "../../operations/history/core/past_events.ts";

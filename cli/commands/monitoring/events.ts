@@ -1,5 +1,6 @@
 import { isPartOf } from "../../../agent/spec/replica_name.ts";
-import { ClusterAdminService, type ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type { ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
+import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";

@@ -1,4 +1,4 @@
-import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import type { Incident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { formatClock, formatDay, formatDuration } from "../format.ts";
 

@@ -1,7 +1,7 @@
 /// <reference lib="deno.ns" />
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { ClusterEventSchema } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { ClusterEventSchema } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { IncidentSchema } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { episodesOf, mergeEvents, periodOf } from "./past.ts";
 

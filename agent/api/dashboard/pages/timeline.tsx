@@ -1,6 +1,6 @@
 import { Fragment } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
