@@ -1,5 +1,6 @@
 import { Buffer } from "node:buffer";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
+import { inLargeChunks } from "../lib/chunks.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { type Changes, ChangeWatch } from "./change_watch.ts";
 import { FileHelper } from "./file_helper.ts";
@@ -354,11 +355,13 @@ interface Run {
  * such as `\r 1,234,567 12% …`, in a single write.
  */
 async function readProgress(
-  output: AsyncIterable<Uint8Array>,
+  output: ReadableStream<Uint8Array>,
   onBytes: (bytes: number) => void,
 ): Promise<undefined> {
   const decoder = new TextDecoder();
-  for await (const chunk of output) {
+  // rsync prints a line for each file. `inLargeChunks` reuses its buffer, whereas Deno would allocate 64 KiB
+  // for each line, and so cause one full garbage collection after another.
+  for await (const chunk of inLargeChunks(output)) {
     const [, count] = /^.*\r *([1-9][\d,]*) +\d+%/s.exec(decoder.decode(chunk)) ?? [];
     if (count !== undefined) onBytes(Number(count.replaceAll(",", "")));
   }

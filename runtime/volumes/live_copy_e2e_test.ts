@@ -3,6 +3,7 @@ import { TestDisk } from "../../tests/support/disk.ts";
 import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts";
 import { ChangeWatch } from "./change_watch.ts";
 import { removeWithMounts } from "../../tests/support/containerd.ts";
+import type { Progress } from "../lib/progress.ts";
 import { openRoot } from "../trees/foreign_trees.ts";
 import { ManagedMountCalls } from "../managed_directories/mount_calls.ts";
 import { LiveCopy } from "./live_copy.ts";
@@ -73,6 +74,17 @@ Deno.test("a live copy is exact, and its last pass visits only what has changed"
     for (let name = 3; name < queued + 4; name++) Deno.renameSync(`${cwd}/${name}`, `${cwd}/${name + 1}`);
     assert.equal(await overflowed.end(), undefined);
   });
+});
+
+Deno.test("a live copy reports the bytes that it has copied", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });
+  const [source, target] = ["source", "target"].map((name) => `${disk.path}/${name}`);
+  for (const dir of [source, target]) await Deno.mkdir(dir);
+  for (let name = 0; name < 100; name++) Deno.writeTextFileSync(`${source}/${name}`, "x".repeat(1_000));
+  const reports: Progress[] = [];
+  using copy = new LiveCopy(source, { target, onProgress: (progress) => reports.push(progress) });
+  await copy.begin(signal);
+  assert.deepEqual(reports.at(-1), { doneBytes: 100_000, totalBytes: 100_000 });
 });
 
 Deno.test("a watch is not disturbed by a failing mount that appears beside its directory", async () => {
