@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { ChangedFiles, MAX_ENTRY_BYTES } from "./rsync.ts";
 
 const { signal } = new AbortController();
@@ -47,6 +48,19 @@ Deno.test("all files are compared after the sender's clock was set back", async 
 Deno.test("all files are compared if the list of changes is too long", async () => {
   assert.deepEqual(await compared([D, E, "f a"], { maxChanges: 2 }), FILES);
   await assert.rejects(read(new ChangedFiles(), ["f ".padEnd(MAX_ENTRY_BYTES + 1, "a")]), /too long/);
+});
+
+Deno.test("every file is compared if their paths fill several chunks, and are not ASCII", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.makeTempDir({ prefix: "hc-changes-ä-" }),
+    (path) => Deno.remove(path, { recursive: true }),
+  );
+  const name = "ü".repeat(100);
+  const paths = Array.from({ length: CHUNK_BYTES / name.length }, (_, index) => `${dir}/${name}${index}`);
+  for (const path of paths) Deno.writeTextFileSync(path, "");
+  await new ChangedFiles().markForComparison(dir, { signal });
+  assert.deepEqual(paths.filter((path) => Deno.statSync(path).mtime!.getTime() >= 1_000), []);
 });
 
 Deno.test("changes are listed again after an incomplete list", async () => {

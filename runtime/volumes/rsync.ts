@@ -1,5 +1,6 @@
 import { Buffer } from "node:buffer";
 import { AbortScope } from "../lib/async.ts";
+import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
@@ -514,8 +515,15 @@ async function runOn(
     signal,
   });
   const failure = await xargs.feed(async function* () {
-    const prefix = Buffer.from(`${path}/`);
-    for await (const file of files) yield Buffer.concat([prefix, Buffer.from(`${file}\0`, "latin1")]);
+    const prefix = Buffer.from(`${path}/`).toString("latin1");
+    let paths = "";
+    for await (const file of files) {
+      paths += `${prefix}${file}\0`;
+      if (paths.length < CHUNK_BYTES) continue;
+      yield Buffer.from(paths, "latin1");
+      paths = "";
+    }
+    yield Buffer.from(paths, "latin1");
   }());
   if (failure !== undefined) throw failure;
   await xargs.end();
