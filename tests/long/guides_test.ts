@@ -182,6 +182,7 @@ async function readerShell(agent: LiveAgent): Promise<(script: string) => Promis
       TestLan.address(0),
     )
       .replace(/--at \d\S+/, `--at ${new Date().toISOString()}`)
+      .replace("remove --purge ", "$&--yes ") // The reader confirms.
       .replaceAll("examples/", `${EXAMPLES}/`);
     const { code, stdout, stderr } = await agent.host.runCommand({
       program: "bash",

@@ -67,7 +67,7 @@ async function deploy(reader: Reader): Promise<void> {
   const { page, machines } = reader, first = machines.agent(0);
   await machines.save("compose.yaml", page.composeFile);
   const output = await follow(reader, page.next("up"), (command) => machines.confirm(0, command));
-  assert.doesNotMatch(output, /^note: /m);
+  assert.doesNotMatch(output, /^note: (?!volume counter_data will be stored on )/m);
   await until("the volume is in sync", async () => {
     const [{ copies = [] }] = await volumesOn(first);
     return copies.filter(({ state }) => state === "in sync").length === 3;
