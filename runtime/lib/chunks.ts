@@ -4,7 +4,10 @@
  */
 export const CHUNK_BYTES = 252 << 10;
 
-/** Option of GNU tar with which it reads and writes as much at once as a pipe holds, instead of 10 KiB. */
+/**
+ * Option of GNU tar with which it reads and writes as much at once as a pipe holds, instead of 10 KiB. It is not for
+ * archives that users receive: their tar would exit before it has read all the padding, and break the pipe.
+ */
 export const TAR_RECORD_SIZE = "--record-size=64K";
 
 /**

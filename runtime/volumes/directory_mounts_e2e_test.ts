@@ -186,6 +186,9 @@ Deno.test("a container gets only allowed directories, and leaves no privileges t
       `${Buffer.concat(await Array.fromAsync(bench.engine.files.read(second.id, "/etc")))}`;
     await first.sh("echo written later >/part/new");
     assert.match(await copy(), /written later/);
+    // With more padding than one usual record, `cp … - | tar -t` would end with a broken pipe.
+    const small = Buffer.concat(await Array.fromAsync(bench.engine.files.read(second.id, "/etc/new")));
+    assert.equal(small.length, 10_240);
     await first.sh("mv /all/c /all/d; mv /all/link /all/c");
     await assert.rejects(copy(), /symbolic link/);
     await assert.rejects(bench.engine.restart(second.id), /symbolic link/);

@@ -92,7 +92,6 @@ export class ContainerFiles implements FileAccess {
       const args = [
         "--create",
         "--file=-",
-        TAR_RECORD_SIZE,
         "--sparse",
         "--numeric-owner",
         ...excluded,
