@@ -9,6 +9,10 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 /** File names of glibc and musl. */
 const C_LIBRARIES = ["libc.so.6", "libc.so"];
 
+const ENCODER = new TextEncoder();
+/** Buffer of {@linkcode transientCString}. Allocating one costs as much as a system call. */
+const TRANSIENT = new Uint8Array(256);
+
 const FUNCTIONS = {
   bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
   clone: { parameters: ["pointer", "pointer", "i32", "u64"], result: "i32" },
@@ -158,8 +162,21 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
  * truncate it there.
  */
 export function cString(text: string): Uint8Array<ArrayBuffer> {
+  return ENCODER.encode(terminated(text));
+}
+
+/**
+ * Like {@linkcode cString}, but the next call overwrites the result. Use it only for the single string of a
+ * synchronous call.
+ */
+export function transientCString(text: string): Uint8Array<ArrayBuffer> {
+  const { read } = ENCODER.encodeInto(terminated(text), TRANSIENT);
+  return read > text.length ? TRANSIENT : cString(text);
+}
+
+function terminated(text: string): string {
   if (text.includes("\0")) {
     throw new RuntimeError("invalid", `Cannot use path "${text}": it has a NUL character`);
   }
-  return new TextEncoder().encode(`${text}\0`);
+  return `${text}\0`;
 }

@@ -11,7 +11,7 @@
 
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
-import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
+import { cString, lastErrno, libc, libcAsync, transientCString } from "../deno/c_library.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isSameMount, syncDirectory, syncFileSystem } from "../lib/files.ts";
 
@@ -220,7 +220,7 @@ function openAt(
     flags?: bigint;
   },
 ): ForeignFile {
-  const name = typeof path === "string" ? cString(path) : Uint8Array.of(...path, 0);
+  const name = typeof path === "string" ? transientCString(path) : Uint8Array.of(...path, 0);
   OPEN_HOW[0] = OPENAT2.flags | flags;
   OPEN_HOW[2] = resolve;
   for (let attempt = 1;; attempt++) {

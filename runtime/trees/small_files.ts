@@ -5,7 +5,7 @@
 
 import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
-import { cString, libc } from "../deno/c_library.ts";
+import { libc, transientCString } from "../deno/c_library.ts";
 import { type ForeignFile, PathError } from "./foreign_trees.ts";
 
 const AT_EMPTY_PATH = 0x1000;
@@ -49,7 +49,7 @@ function read(file: ForeignFile, maxBytes: number): SmallFile | undefined {
   if (libc.statx(file.fd, NO_PATH, AT_EMPTY_PATH, STATX_BASIC_STATS, STATUS) < 0) return undefined;
   const stat = statusOf(STATUS);
   if (!stat.isFile || stat.size > maxBytes) return undefined;
-  const fd = libc.open(cString(`/proc/self/fd/${file.fd}`), constants.O_RDONLY | O_CLOEXEC);
+  const fd = libc.open(transientCString(`/proc/self/fd/${file.fd}`), constants.O_RDONLY | O_CLOEXEC);
   if (fd < 0) return undefined;
   // Ask for one more byte, to notice a file that has grown.
   const data = Buffer.allocUnsafe(stat.size + 1);
