@@ -1,6 +1,5 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { smallProgramOf } from "../../../cli/small_programs.ts";
-import { invocation } from "../../e2e/support/deno_args.ts";
+import { cacheNameOf, invocation } from "../../e2e/support/deno_args.ts";
 import { API_PORT, LiveAgent } from "../../e2e/support/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
@@ -113,8 +112,7 @@ async function startCycles(owned: AsyncDisposableStack, bundle: string): Promise
   return sharedRuns(async () => {
     const figures: number[] = [];
     for (const args of CYCLE.map((command) => command.split(" "))) {
-      // As in tools/launcher.sh, each program has its own cache.
-      const env = agent.cliEnv({ DENO_DIR: `${agent.dir}/deno-${smallProgramOf(args) ?? "large"}` });
+      const env = agent.cliEnv({ DENO_DIR: `${agent.dir}/deno-${cacheNameOf(args)}` });
       await delay(SETTLE_MS);
       const { wallMs, cpuMs } = await timeCommand(agent.host, {
         words: invocation(args, [], bundle).flat(),

@@ -37,9 +37,18 @@ export function invocation(
     : [Deno.execPath(), denoArgs(args, flags, bundle)];
 }
 
+/** Names the cache of Deno that a command uses. As in tools/launcher.sh, each program and each set of flags has its own. */
+export function cacheNameOf(args: readonly string[]): string {
+  return smallProgramOf(args) ?? (["up", "deploy"].includes(args[0]) ? "deploy" : "large");
+}
+
 /** Returns the flags with which tools/launcher.sh runs a command of a bundle. */
 function launcherFlags(bundle: string, args: readonly string[]): string[] {
-  const flags = flagsIn(bundle) ?? FLAGS;
+  const own = flagsIn(bundle);
+  const flags = own ?? FLAGS;
+  if (own === undefined && cacheNameOf(args) === "deploy") {
+    return flags.with(-1, `${flags.at(-1)},--invocation-count-for-maglev=1000`);
+  }
   const small = smallProgramOf(args);
   const isSmall = small !== undefined && existsSync(`${bundle}/${small}.js`);
   return isSmall ? flags.with(-1, `${flags.at(-1)},--no-lazy,--no-sparkplug`) : flags;
