@@ -106,14 +106,15 @@ function headline(problems: readonly Cause[]): string {
   if (current.length === 0) {
     return "Nothing has failed, but the cluster is not prepared for the loss of a node.";
   }
-  // The line begins with the worst status. If only a forecast has that status, name no current problem after it.
-  const [{ status, findings }] = current;
-  if (status !== "critical" && problems.some((each) => each.status === "critical")) {
-    return `The cluster is not prepared for the loss of a node (and ${
-      countOf(current.length, "lesser problem")
-    } below).`;
-  }
-  const claims = findings.map((each) =>
+  // The line begins with the worst status. If only a forecast has that status, say so before the current problems.
+  const isLesser = current[0].status !== "critical" && problems.some((each) => each.status === "critical");
+  const forecast = isLesser ? "The cluster is not prepared for the loss of a node. Warning: " : "";
+  return forecast + claimOf(current);
+}
+
+/** Returns a sentence that names the first of the current problems, and counts the others. */
+function claimOf(current: readonly Cause[]): string {
+  const claims = current[0].findings.map((each) =>
     each.claim ? { ...each, text: each.claim, summary: undefined } : each
   );
   const claim = sentence(statementOf(claims).text);

@@ -51,7 +51,7 @@ Deno.test("the first line does not give a warning the status of a forecast", () 
   const warning = { status: "warning", topic: "application", subject: "plain", text: "it runs a toy image" };
   const forecast = { topic: "application", subject: "shop", text: "it would lose data", isForecast: true };
   assert.deepEqual(linesOf([warning, forecast]), [
-    "CRITICAL: The cluster is not prepared for the loss of a node (and 1 lesser problem below).",
+    "CRITICAL: The cluster is not prepared for the loss of a node. Warning: Application plain runs a toy image.",
     "Warning: Application plain runs a toy image.",
     "Forecast (critical): Application shop would lose data.",
   ]);
