@@ -158,7 +158,7 @@ case "${1:-} ${2:-}" in
 esac
 [ -z "$small" ] || flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-$small
 # A deploy can read thousands of files, so V8 should optimize its code sooner than the agent's. Other flags need another cache.
-case ${1:-} in up | deploy) flags=$flags,--invocation-count-for-maglev=1000 DENO_DIR=$dir/deno-deploy ;; esac
+case ${1:-} in up | deploy) flags=$flags,--invocation-count-for-maglev=2000 DENO_DIR=$dir/deno-deploy ;; esac
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac

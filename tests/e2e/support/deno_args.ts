@@ -47,7 +47,7 @@ function launcherFlags(bundle: string, args: readonly string[]): string[] {
   const own = flagsIn(bundle);
   const flags = own ?? FLAGS;
   if (own === undefined && cacheNameOf(args) === "deploy") {
-    return flags.with(-1, `${flags.at(-1)},--invocation-count-for-maglev=1000`);
+    return flags.with(-1, `${flags.at(-1)},--invocation-count-for-maglev=2000`);
   }
   const small = smallProgramOf(args);
   const isSmall = small !== undefined && existsSync(`${bundle}/${small}.js`);
