@@ -34,10 +34,14 @@ function shop(...services: JsonObject[]) {
   return { application: fromJson(ApplicationSchema, { name: "shop", services }) };
 }
 
-/** Returns the containers of all nodes, such as `db:1 on n2`. */
+/**
+ * Returns the containers of all nodes, such as `db:1 on n2`. Leaves out the broken version once it has exited: it writes
+ * nothing, so a rollback does not wait for its removal.
+ */
 async function containers(nodes: readonly TestNode[]): Promise<string[]> {
   const lists = nodes.map(async ({ name, engine }) =>
-    (await engine.list()).map(({ image }) => `${image} on ${name}`)
+    (await engine.list()).filter(({ image, status }) => image !== "db:broken" || status !== "stopped")
+      .map(({ image }) => `${image} on ${name}`)
   );
   return (await Promise.all(lists)).flat().sort();
 }

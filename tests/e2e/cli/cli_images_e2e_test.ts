@@ -30,7 +30,10 @@ Deno.test("images are pulled from a registry, loaded, listed and removed", async
     assert.equal(err, "");
   });
   await t.step("a pull shows its progress on a terminal and clears it", async () => {
+    // On a fast machine, the layer would otherwise arrive before the first report of its bytes.
+    await agent.host.run("tc", ..."qdisc add dev lo root tbf rate 200mbit burst 256k limit 8m".split(" "));
     const { code, out } = await agent.terminal(`hypercore image pull ${REGISTRY}/team/big:1`);
+    await agent.host.run("tc", "qdisc", "del", "dev", "lo", "root");
     assert.equal(code, 0, out);
     assert.match(out, /[0-9a-f]{12} {2}downloading \S+ \w?iB \/ 24\.0 MiB/);
     assert.match(out.split("\x1b[J").at(-1)!, /^127\.0\.0\.1:5000\/team\/big:1 sha256:[0-9a-f]{64}\s*$/);
