@@ -84,19 +84,7 @@ Deno.test("a volume that misses its deadlines is read and uploaded in the backgr
   await Deno.writeTextFile(`${volume.path}/marker`, "data");
   // No restic process meets this deadline.
   const settings = { target, everySeconds: 0 };
-  const uploader = stack.use(
-    new Uploader(fake<UploaderOptions>({
-      dir,
-      diskReserve: 0,
-      manager: { list: () => [], volumes: () => Promise.resolve([volume]), usersOf: () => [] },
-      volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
-      volumeRecords: { get: () => undefined },
-      offsiteRecords: { required: () => settings, requireConfirmed() {} },
-      contextsOf: () => new Map(),
-      nowMs: Date.now,
-      log: silentLog,
-    })),
-  );
+  const uploader = stack.use(uploaderOf(volume, { dir, settings }));
   let count = 0;
   const upload = (pendingVolumes: string[]) =>
     uploader.upload({ label: `1.${++count}`, pendingVolumes, acceptsLate: true }, signal);
@@ -123,19 +111,7 @@ Deno.test("each target gets a readable backup, whichever targets came before", a
   const withSameKey = { ...first, url: `${dir}/b` };
   const withNewKey = { ...withSameKey, recoveryKey: newRecoveryKey() };
   const settings = { target: first, everySeconds: 3_600 };
-  const uploader = stack.use(
-    new Uploader(fake<UploaderOptions>({
-      dir,
-      diskReserve: 0,
-      manager: { list: () => [], volumes: () => Promise.resolve([volume]), usersOf: () => [] },
-      volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
-      volumeRecords: { get: () => undefined },
-      offsiteRecords: { required: () => settings, requireConfirmed() {} },
-      contextsOf: () => new Map(),
-      nowMs: Date.now,
-      log: silentLog,
-    })),
-  );
+  const uploader = stack.use(uploaderOf(volume, { dir, settings }));
 
   for (const [index, target] of [first, withSameKey, withNewKey].entries()) {
     const label = `1.${index + 1}`;
@@ -151,3 +127,21 @@ Deno.test("each target gets a readable backup, whichever targets came before", a
     assert.equal(await Deno.readTextFile(`${dir}/${label}/data/label`), label);
   }
 });
+
+/** Returns the uploader of a node that has one unused volume. */
+function uploaderOf(
+  volume: { id: string; name: string; path: string },
+  { dir, settings }: { dir: string; settings: object },
+): Uploader {
+  return new Uploader(fake<UploaderOptions>({
+    dir,
+    diskReserve: 0,
+    manager: { list: () => [], volumes: () => Promise.resolve([volume]), usersOf: () => [] },
+    volumes: { copies: {}, operations: new VolumeOperations("n1"), confirm: () => Promise.resolve() },
+    volumeRecords: { get: () => undefined },
+    offsiteRecords: { required: () => settings, requireConfirmed() {} },
+    contextsOf: () => new Map(),
+    nowMs: Date.now,
+    log: silentLog,
+  }));
+}
